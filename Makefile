@@ -7,8 +7,8 @@
 #   make simulate SEEDS=N [SEED=k] [MUTANT=name]   simulate a cluster in virtual time with fault injection; SEED alone replays a run.
 #               MUTANT injects a known bug: exits 0 if it is detected, non-zero if not. Names: make simulate-mutants
 #   make power-cut [CUTS=20] [SEED=k]  power off a server's virtual machine during writes, and check that no acknowledged write is lost
-#   make kept   record this release's format fixtures for compatibility tests; run after adding a command, message or field, and before
-#               each release: appends to each crate's tests/kept, never replaces
+#   make golden   record this release's format fixtures for compatibility tests; run after adding a command, message or field, and before
+#               each release: appends to each crate's tests/golden, never replaces
 #   make hostile [SECONDS=600]   run a malicious peer against the RPC and gossip ports; memory may grow by at most 5 MB
 #   make bench  run the benchmarks, print the table and write target/bench.json
 #   make bench-c1m  place 1,000 jobs of 1,000 tasks on 5,000 simulated nodes (NODES=, JOBS=, COUNT=, LIMIT= seconds)
@@ -25,7 +25,7 @@ PROFILE := --release
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help build completions man run run-elasticsearch test test-all simulate simulate-mutants power-cut kept hostile bench bench-c1m deb rpm lint fmt deps
+.PHONY: help build completions man run run-elasticsearch test test-all simulate simulate-mutants power-cut golden kept hostile bench bench-c1m deb rpm lint fmt deps
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -66,10 +66,11 @@ simulate-mutants:
 power-cut: deps binaries
 	@POWER_CUTS=$(or $(CUTS),20) $(if $(SEED),SEED=$(SEED)) $(CARGO) test $(PROFILE) --locked --quiet -p nomadd-tests --test power -- --nocapture
 
-kept:
-	NOMADD_KEEP=1 $(CARGO) test $(PROFILE) --locked --quiet -p nomadd-state -p nomadd-raft -p nomadd-rpc -p nomadd-gossip \
+# `kept` is the former name of `golden`.
+golden kept:
+	NOMADD_UPDATE_GOLDEN=1 $(CARGO) test $(PROFILE) --locked --quiet -p nomadd-state -p nomadd-raft -p nomadd-rpc -p nomadd-gossip \
 	  -p nomadd-client -p nomadd-executor every_release
-	@git status --short -- '*/tests/kept/*'
+	@git status --short -- '*/tests/golden/*'
 
 hostile:
 	HOSTILE_SECONDS=$(or $(SECONDS),600) $(CARGO) test $(PROFILE) --locked -p nomadd-rpc --test hostile -- --nocapture

@@ -13,7 +13,7 @@ const LAUNCH_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum BrowserError {
     #[error("only http and https addresses are opened")]
     Scheme,
-    #[error("cannot start {program}: {}; set BROWSER to the command of a browser", input::reason(.error))]
+    #[error("cannot start {program}: {}; set BROWSER to the command of a browser", input::format_io_error(.error))]
     Start { program: String, error: std::io::Error },
     #[error("{program} failed with {status}")]
     Failed { program: String, status: std::process::ExitStatus },

@@ -30,18 +30,18 @@ pub struct Subject {
     /// The common name. If empty, a name with the serial number is generated.
     pub common_name: String,
     /// Further attributes, keyed by short name such as `O`.
-    pub others: Vec<(&'static str, String)>,
+    pub attributes: Vec<(&'static str, String)>,
 }
 
 /// The contents of a certificate to sign.
 #[derive(Debug)]
 pub struct CertificateRequest {
     /// The common name.
-    pub name: String,
+    pub common_name: String,
     /// DNS names.
-    pub names: Vec<String>,
+    pub dns_names: Vec<String>,
     /// IP addresses.
-    pub addresses: Vec<IpAddr>,
+    pub ip_addresses: Vec<IpAddr>,
     /// The validity period in days from now.
     pub days: u32,
 }
@@ -86,7 +86,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) -> anyhow::Result<()>
 }
 
 /// Creates a CA. A non-empty `permitted_domains` restricts the DNS zones that it may sign for.
-pub fn ca(subject: &Subject, days: u32, permitted: &[String]) -> anyhow::Result<CertificateAndKey> {
+pub fn create_ca(subject: &Subject, days: u32, permitted_domains: &[String]) -> anyhow::Result<CertificateAndKey> {
     let serial = random_serial()?;
     let mut params = CertificateParams::default();
     set_validity(&mut params, days)?;
@@ -94,18 +94,18 @@ pub fn ca(subject: &Subject, days: u32, permitted: &[String]) -> anyhow::Result<
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     let mut name = DistinguishedName::new();
-    for (kind, value) in &subject.others {
-        let oid = ATTRIBUTES.iter().find(|(short, _)| short == kind).map_or(&[][..], |(_, oid)| oid);
+    for (kind, value) in &subject.attributes {
+        let oid = ATTRIBUTES.iter().find(|(short_name, _)| short_name == kind).map_or(&[][..], |(_, oid)| oid);
         name.push(DnType::from_oid(oid), value.as_str());
     }
-    let common = match subject.common_name.as_str() {
+    let common_name = match subject.common_name.as_str() {
         "" => format!("Nomad Agent CA {serial}"),
         name => name.to_owned(),
     };
-    name.push(DnType::CommonName, common);
+    name.push(DnType::CommonName, common_name);
     params.distinguished_name = name;
-    if !permitted.is_empty() {
-        let permitted_subtrees = permitted.iter().cloned().map(GeneralSubtree::DnsName).collect();
+    if !permitted_domains.is_empty() {
+        let permitted_subtrees = permitted_domains.iter().cloned().map(GeneralSubtree::DnsName).collect();
         params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
     }
     let key = KeyPair::generate()?;
@@ -167,13 +167,13 @@ fn parse_key(text: &str) -> anyhow::Result<KeyPair> {
 /// Creates a key pair and signs its certificate with the CA.
 pub fn sign(ca: &str, ca_key: &str, request: &CertificateRequest) -> anyhow::Result<CertificateAndKey> {
     let ca_block = certificate_block(ca)?;
-    let (_, parent) =
+    let (_, ca_certificate) =
         X509Certificate::from_der(&ca_block.contents).context("the certificate of the CA cannot be read")?;
-    if !parent.is_ca() {
+    if !ca_certificate.is_ca() {
         bail!("the certificate given by -ca is not a CA certificate");
     }
     let ca_key = parse_key(ca_key)?;
-    if parent.public_key().subject_public_key.data != ca_key.public_key_raw() {
+    if ca_certificate.public_key().subject_public_key.data != ca_key.public_key_raw() {
         bail!("the key given by -key does not match the CA given by -ca");
     }
     let issuer = Issuer::from_ca_cert_pem(ca, ca_key)?;
@@ -181,12 +181,12 @@ pub fn sign(ca: &str, ca_key: &str, request: &CertificateRequest) -> anyhow::Res
     set_validity(&mut params, request.days)?;
     params.serial_number = Some(SerialNumber::from_slice(&random_serial()?.to_be_bytes()));
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, request.name.as_str());
-    for name in &request.names {
+    params.distinguished_name.push(DnType::CommonName, request.common_name.as_str());
+    for name in &request.dns_names {
         let name = Ia5String::try_from(name.as_str()).with_context(|| format!("{name:?} is not a DNS name"))?;
         params.subject_alt_names.push(SanType::DnsName(name));
     }
-    params.subject_alt_names.extend(request.addresses.iter().copied().map(SanType::IpAddress));
+    params.subject_alt_names.extend(request.ip_addresses.iter().copied().map(SanType::IpAddress));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
@@ -196,40 +196,42 @@ pub fn sign(ca: &str, ca_key: &str, request: &CertificateRequest) -> anyhow::Res
     params.custom_extensions.push(constraints);
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
-    let (_, child) = X509Certificate::from_der(certificate.der()).context("cannot parse the signed certificate")?;
-    if child.issuer().as_raw() != parent.subject().as_raw() {
+    let (_, signed) = X509Certificate::from_der(certificate.der()).context("cannot parse the signed certificate")?;
+    if signed.issuer().as_raw() != ca_certificate.subject().as_raw() {
         bail!("the CA's subject uses an unsupported encoding; create the CA with 'nomadctl tls ca create'");
     }
-    child.verify_signature(Some(parent.public_key())).context("the signature does not verify against the CA")?;
+    signed
+        .verify_signature(Some(ca_certificate.public_key()))
+        .context("the signature does not verify against the CA")?;
     Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// The fields that the `info` commands show.
-pub struct Info {
+/// The fields that the `parse_info` commands show.
+pub struct CertificateInfo {
     /// The serial number in decimal.
     pub serial: String,
     /// The issuer's common name.
     pub issuer: String,
     /// The subject, last attribute first: `CN=…,O=…`.
-    pub subject: String,
+    pub subject_name: String,
     /// The expiry time, formatted as `2027-11-21 03:03:40 +0000 UTC`.
     pub expires: String,
     /// DNS names.
-    pub names: Vec<String>,
+    pub dns_names: Vec<String>,
     /// IP addresses.
-    pub addresses: Vec<IpAddr>,
+    pub ip_addresses: Vec<IpAddr>,
     /// The only DNS zones that a CA may sign for.
-    pub permitted: Vec<String>,
+    pub permitted_domains: Vec<String>,
 }
 
-fn subject(name: &X509Name<'_>) -> String {
+fn format_subject(name: &X509Name<'_>) -> String {
     let mut parts: Vec<String> = name
         .iter_attributes()
         .map(|attribute| {
             let oid = attribute.attr_type();
             let numbers: Vec<u64> = oid.iter().map(Iterator::collect).unwrap_or_default();
-            let short = ATTRIBUTES.iter().find(|(_, known)| *known == numbers);
-            let kind = short.map_or_else(|| oid.to_id_string(), |(short, _)| (*short).to_owned());
+            let short_name = ATTRIBUTES.iter().find(|(_, known_oid)| *known_oid == numbers);
+            let kind = short_name.map_or_else(|| oid.to_id_string(), |(short_name, _)| (*short_name).to_owned());
             let value = attribute.as_str().unwrap_or_default();
             let escaped = value.replace('\\', "\\\\").replace(',', "\\,").replace('+', "\\+").replace('"', "\\\"");
             format!("{kind}={escaped}")
@@ -239,7 +241,7 @@ fn subject(name: &X509Name<'_>) -> String {
     parts.join(",")
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
         16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
@@ -248,18 +250,18 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 /// Parses a PEM certificate.
-pub fn info(text: &str) -> anyhow::Result<Info> {
+pub fn parse_info(text: &str) -> anyhow::Result<CertificateInfo> {
     let pem = certificate_block(text)?;
     let (_, certificate) =
         X509Certificate::from_der(&pem.contents).map_err(|error| anyhow!("the certificate cannot be read: {error}"))?;
-    let (mut names, mut addresses, mut permitted) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut dns_names, mut ip_addresses, mut permitted_domains) = (Vec::new(), Vec::new(), Vec::new());
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
             ParsedExtension::SubjectAlternativeName(value) => {
                 for name in &value.general_names {
                     match name {
-                        GeneralName::DNSName(name) => names.push((*name).to_owned()),
-                        GeneralName::IPAddress(bytes) => addresses.extend(address(bytes)),
+                        GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
+                        GeneralName::IPAddress(bytes) => ip_addresses.extend(parse_ip_address(bytes)),
                         _ => {}
                     }
                 }
@@ -267,7 +269,7 @@ pub fn info(text: &str) -> anyhow::Result<Info> {
             ParsedExtension::NameConstraints(value) => {
                 for zone in value.permitted_subtrees.iter().flatten() {
                     if let GeneralName::DNSName(name) = zone.base {
-                        permitted.push(name.to_owned());
+                        permitted_domains.push(name.to_owned());
                     }
                 }
             }
@@ -275,14 +277,14 @@ pub fn info(text: &str) -> anyhow::Result<Info> {
         }
     }
     let expires = jiff::Timestamp::from_second(certificate.validity().not_after.timestamp())?;
-    Ok(Info {
+    Ok(CertificateInfo {
         serial: certificate.tbs_certificate.serial.to_string(),
         issuer: common_name(certificate.issuer()),
-        subject: subject(certificate.subject()),
+        subject_name: format_subject(certificate.subject()),
         expires: expires.strftime("%Y-%m-%d %H:%M:%S +0000 UTC").to_string(),
-        names,
-        addresses,
-        permitted,
+        dns_names,
+        ip_addresses,
+        permitted_domains,
     })
 }
 
@@ -292,18 +294,18 @@ fn common_name(name: &X509Name<'_>) -> String {
 
 /// The read permission of a new file.
 #[derive(Clone, Copy, Debug)]
-pub enum Access {
+pub enum FileAccess {
     /// Readable by everyone.
-    All,
+    Public,
     /// Readable by the owner only.
-    Owner,
+    OwnerOnly,
 }
 
 /// Writes a new file. Fails if it exists.
-pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<()> {
+pub fn write(path: &Path, text: &str, access: FileAccess) -> anyhow::Result<()> {
     let mode = match access {
-        Access::All => 0o644,
-        Access::Owner => 0o600,
+        FileAccess::Public => 0o644,
+        FileAccess::OwnerOnly => 0o600,
     };
     let mut file = std::fs::OpenOptions::new()
         .write(true)
@@ -319,7 +321,7 @@ pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<()> {
 /// Reads a PEM file. Errors are worded as in Go.
 pub fn read(path: &str) -> Result<String, String> {
     const MAX_PEM_BYTES: usize = 8 << 20;
-    crate::input::text(path, MAX_PEM_BYTES).map_err(|error| format!("open {path}: {error}"))
+    crate::input::read_text(path, MAX_PEM_BYTES).map_err(|error| format!("open {path}: {error}"))
 }
 
 #[cfg(test)]
@@ -327,8 +329,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ca_key_written_by_nomad_or_openssl_can_sign() {
-        let authority = ca(&Subject::default(), 10, &[]).unwrap();
+    fn signs_with_a_sec1_ca_key_from_nomad_or_openssl() {
+        let authority = create_ca(&Subject::default(), 10, &[]).unwrap();
         let der = first_pem_block(&authority.key).unwrap().contents;
         // The last 109 bytes of the PKCS 8 structure are the SEC 1 key.
         let sec1 = &der[der.len() - 109..];
@@ -336,18 +338,23 @@ mod tests {
         let text = base64::engine::general_purpose::STANDARD.encode(sec1);
         let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let key = format!("{parameters}-----BEGIN EC PRIVATE KEY-----\n{text}\n-----END EC PRIVATE KEY-----\n");
-        let request = CertificateRequest { name: "x".to_owned(), names: Vec::new(), addresses: Vec::new(), days: 1 };
+        let request = CertificateRequest {
+            common_name: "x".to_owned(),
+            dns_names: Vec::new(),
+            ip_addresses: Vec::new(),
+            days: 1,
+        };
         assert!(sign(&authority.certificate, &key, &request).is_ok());
-        let other = ca(&Subject::default(), 10, &[]).unwrap();
-        let error = sign(&other.certificate, &key, &request).err().unwrap();
+        let other_ca = create_ca(&Subject::default(), 10, &[]).unwrap();
+        let error = sign(&other_ca.certificate, &key, &request).err().unwrap();
         assert!(error.to_string().contains("does not match the CA"), "{error}");
         let child = sign(&authority.certificate, &key, &request).unwrap();
         assert!(sign(&child.certificate, &child.key, &request).is_err(), "only a CA can sign");
     }
 
     #[test]
-    fn a_ca_with_a_long_name_signs() {
-        let others = vec![
+    fn signs_with_a_ca_that_has_a_full_subject() {
+        let attributes = vec![
             ("C", "US".to_owned()),
             ("POSTALCODE", "94105".to_owned()),
             ("ST", "CA".to_owned()),
@@ -355,29 +362,29 @@ mod tests {
             ("STREET", "101 Second Street".to_owned()),
             ("O", "A, B & Sons".to_owned()),
         ];
-        let subject = Subject { common_name: "Ours".to_owned(), others };
-        let authority = ca(&subject, 10, &["nomad".to_owned(), "localhost".to_owned()]).unwrap();
-        let details = info(&authority.certificate).unwrap();
+        let subject = Subject { common_name: "Ours".to_owned(), attributes };
+        let authority = create_ca(&subject, 10, &["nomad".to_owned(), "localhost".to_owned()]).unwrap();
+        let details = parse_info(&authority.certificate).unwrap();
         let expected = "CN=Ours,O=A\\, B & Sons,STREET=101 Second Street,L=San Francisco,ST=CA,POSTALCODE=94105,C=US";
-        assert_eq!(details.subject, expected);
-        assert_eq!(details.permitted, ["nomad", "localhost"]);
+        assert_eq!(details.subject_name, expected);
+        assert_eq!(details.permitted_domains, ["nomad", "localhost"]);
         let request = CertificateRequest {
-            name: "server.global.nomad".to_owned(),
-            names: vec!["server.global.nomad".to_owned()],
-            addresses: vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
+            common_name: "server.global.nomad".to_owned(),
+            dns_names: vec!["server.global.nomad".to_owned()],
+            ip_addresses: vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
             days: 1,
         };
-        let child = info(&sign(&authority.certificate, &authority.key, &request).unwrap().certificate).unwrap();
-        assert_eq!((child.issuer.as_str(), child.names.len(), child.addresses.len()), ("Ours", 1, 2));
+        let child = parse_info(&sign(&authority.certificate, &authority.key, &request).unwrap().certificate).unwrap();
+        assert_eq!((child.issuer.as_str(), child.dns_names.len(), child.ip_addresses.len()), ("Ours", 1, 2));
     }
 
     #[test]
-    fn invalid_pem_is_reported() {
+    fn rejects_invalid_pem_and_validity_periods() {
         for text in ["", "x", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
-            assert!(info(text).is_err(), "{text}");
+            assert!(parse_info(text).is_err(), "{text}");
             assert!(parse_key(text).is_err(), "{text}");
         }
-        assert!(ca(&Subject::default(), 0, &[]).is_err());
-        assert!(ca(&Subject::default(), u32::MAX, &[]).is_err());
+        assert!(create_ca(&Subject::default(), 0, &[]).is_err());
+        assert!(create_ca(&Subject::default(), u32::MAX, &[]).is_err());
     }
 }

@@ -9,15 +9,15 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Parser};
 
 use crate::command::Command;
-use crate::context::{Context, Global};
-use crate::failure::program;
+use crate::context::{Context, GlobalFlags};
+use crate::failure::program_name;
 
 /// nomadctl manages the jobs, nodes and allocations of a nomadd or Nomad cluster.
 #[derive(Debug, Parser)]
 #[command(name = "nomadctl", version = VERSION, disable_help_subcommand = true, subcommand_required = true, args_override_self = true, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten)]
-    global: Global,
+    global: GlobalFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -26,7 +26,7 @@ pub struct Cli {
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (compatible with Nomad v2.0.5)");
 
 /// Returns the command tree, for completions and man pages.
-pub fn tree() -> clap::Command {
+pub fn command_tree() -> clap::Command {
     Cli::command()
 }
 
@@ -89,7 +89,7 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
         };
         let (name, value) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
         let argument = format!("{}={value}", name.split([' ', '=', '[']).next().unwrap_or_default());
-        let Some(index) = arguments.iter().position(|word| *word == argument) else { return Err(error) };
+        let Some(index) = arguments.iter().position(|arg| *arg == argument) else { return Err(error) };
         match value.as_str() {
             "true" | "1" | "t" | "T" | "TRUE" | "True" => arguments[index].truncate(argument.len() - value.len() - 1),
             "false" | "0" | "f" | "F" | "FALSE" | "False" => drop(arguments.remove(index)),
@@ -102,23 +102,23 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
 fn normalize_flags(arguments: Vec<String>) -> Vec<String> {
     let command_start = child_command_start(&arguments).unwrap_or(usize::MAX);
     let mut is_past_flags = false;
-    let words = arguments.into_iter().enumerate().map(|(index, word)| {
-        is_past_flags |= word == "--" || index >= command_start;
+    let normalized = arguments.into_iter().enumerate().map(|(index, arg)| {
+        is_past_flags |= arg == "--" || index >= command_start;
         // As in Nomad, -v means -version only as the first argument. Subcommands may define their own -v.
-        if index == 1 && word == "-v" {
+        if index == 1 && arg == "-v" {
             return "--version".to_owned();
         }
-        match word.strip_prefix('-') {
-            Some(rest) if !is_past_flags && is_long(rest) => format!("--{rest}"),
+        match arg.strip_prefix('-') {
+            Some(rest) if !is_past_flags && is_long_flag(rest) => format!("--{rest}"),
             // `-t=…` and `-n=5`: clap takes short flags with `=`, too.
-            _ => word,
+            _ => arg,
         }
     });
-    words.collect()
+    normalized.collect()
 }
 
 /// Whether a flag name, given without its dash, is longer than one letter.
-fn is_long(flag: &str) -> bool {
+fn is_long_flag(flag: &str) -> bool {
     let name = flag.split('=').next().unwrap_or_default();
     name.len() > 1 && name.starts_with(|c: char| c.is_ascii_lowercase())
 }
@@ -145,21 +145,21 @@ fn child_command_start(arguments: &[String]) -> Option<usize> {
         "backoff",
         "max-retry",
     ];
-    let word = |index: usize| arguments.get(index).map(String::as_str);
+    let arg_at = |index: usize| arguments.get(index).map(String::as_str);
     // Finds the next argument that is not a flag. Flags may precede each subcommand.
     let after_flags = |mut index: usize| {
-        while let Some(flag) = word(index)?.strip_prefix('-') {
+        while let Some(flag) = arg_at(index)?.strip_prefix('-') {
             index += if FLAGS_WITH_VALUE.contains(&flag.trim_start_matches('-')) { 2 } else { 1 };
         }
         Some(index)
     };
     let mut index = after_flags(1)?;
-    let command = if word(index) == Some("var") { "lock" } else { "exec" };
-    if matches!(word(index), Some("alloc" | "var")) {
+    let command = if arg_at(index) == Some("var") { "lock" } else { "exec" };
+    if matches!(arg_at(index), Some("alloc" | "var")) {
         index = after_flags(index + 1)?;
     }
-    let subject = after_flags(index + 1).filter(|_| word(index) == Some(command))?;
-    Some(subject + 1)
+    let target_index = after_flags(index + 1).filter(|_| arg_at(index) == Some(command))?;
+    Some(target_index + 1)
 }
 
 /// Prints a parse result. Help and version exit with 0, an unknown top-level command with 127, and other usage errors
@@ -171,7 +171,7 @@ fn report_usage_error(mut error: clap::Error, arguments: &[String]) -> ExitCode 
             ExitCode::SUCCESS
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand if arguments.len() <= 1 => {
-            println!("{}", tree().render_help());
+            println!("{}", command_tree().render_help());
             ExitCode::from(127)
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -179,15 +179,15 @@ fn report_usage_error(mut error: clap::Error, arguments: &[String]) -> ExitCode 
             ExitCode::FAILURE
         }
         ErrorKind::InvalidSubcommand => {
-            let is_top_level = arguments.get(1).is_some_and(|word| tree().find_subcommand(word).is_none());
+            let is_top_level = arguments.get(1).is_some_and(|arg| command_tree().find_subcommand(arg).is_none());
             if is_top_level
                 && let Some(ContextValue::String(group)) = error.get(ContextKind::InvalidSubcommand)
                 && let Some(feature) = unsupported_feature(group)
             {
-                eprintln!("{} {group} is not supported: nomadd has no {feature}", program());
+                eprintln!("{} {group} is not supported: nomadd has no {feature}", program_name());
                 return ExitCode::FAILURE;
             }
-            suggest(&mut error, arguments);
+            replace_suggestion(&mut error, arguments);
             eprint!("{error}");
             ExitCode::from(if is_top_level { 127 } else { 1 })
         }
@@ -200,13 +200,13 @@ fn report_usage_error(mut error: clap::Error, arguments: &[String]) -> ExitCode 
 
 /// Replaces clap's suggestion for a misspelt command, because clap offers dissimilar names and misses transposed
 /// letters.
-fn suggest(error: &mut clap::Error, arguments: &[String]) {
+fn replace_suggestion(error: &mut clap::Error, arguments: &[String]) {
     let Some(ContextValue::String(invalid)) = error.get(ContextKind::InvalidSubcommand) else { return };
-    let tree = tree();
-    let parent_words = arguments.iter().skip(1).take_while(|word| *word != invalid);
-    let group = parent_words.fold(&tree, |group, word| group.find_subcommand(word).unwrap_or(group));
-    let known = group.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name);
-    let suggestion = nomadd_text::nearest(invalid, known).map(str::to_owned);
+    let tree = command_tree();
+    let parent_commands = arguments.iter().skip(1).take_while(|arg| *arg != invalid);
+    let group = parent_commands.fold(&tree, |group, arg| group.find_subcommand(arg).unwrap_or(group));
+    let subcommands = group.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name);
+    let suggestion = nomadd_text::nearest(invalid, subcommands).map(str::to_owned);
     error.remove(ContextKind::SuggestedSubcommand);
     if let Some(suggestion) = suggestion {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion]));
@@ -228,36 +228,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_the_remote_command_stay_as_they_are() {
-        let words = ["nomad", "alloc", "exec", "-i=false", "-task", "web", "8a4a5953", "ls", "-la", "-tail"];
-        let got = normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
-        assert_eq!(got[4], "--task");
-        assert_eq!(got[7..], ["ls", "-la", "-tail"]);
-        for before in [&["-namespace", "exec", "alloc"][..], &["-region=eu", "alloc", "-no-color"], &["-token", "x"]] {
-            let words = [&["nomad"][..], before, &["exec", "8a4a5953", "ls", "-la"]].concat();
-            let got = normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
-            assert!(got[1].starts_with("--") && got.ends_with(&["ls".to_owned(), "-la".to_owned()]), "{got:?}");
+    fn exec_command_arguments_are_not_normalized() {
+        let args = ["nomad", "alloc", "exec", "-i=false", "-task", "web", "8a4a5953", "ls", "-la", "-tail"];
+        let normalized = normalize_flags(args.iter().map(|arg| (*arg).to_owned()).collect());
+        assert_eq!(normalized[4], "--task");
+        assert_eq!(normalized[7..], ["ls", "-la", "-tail"]);
+        for leading_args in
+            [&["-namespace", "exec", "alloc"][..], &["-region=eu", "alloc", "-no-color"], &["-token", "x"]]
+        {
+            let args = [&["nomad"][..], leading_args, &["exec", "8a4a5953", "ls", "-la"]].concat();
+            let normalized = normalize_flags(args.iter().map(|arg| (*arg).to_owned()).collect());
+            assert!(
+                normalized[1].starts_with("--") && normalized.ends_with(&["ls".to_owned(), "-la".to_owned()]),
+                "{normalized:?}"
+            );
         }
     }
 
     #[test]
-    fn words_of_the_command_under_a_lock_stay_as_they_are() {
-        let words = ["nomad", "var", "lock", "-ttl", "20s", "-shell=false", "app/lock", "find", "-name", "-verbose"];
-        let got = normalize_flags(words.map(str::to_owned).to_vec());
-        assert_eq!(got[3..], ["--ttl", "20s", "--shell=false", "app/lock", "find", "-name", "-verbose"]);
-        assert!(format!("{:?}", parse(got).unwrap()).contains(r#"["app/lock", "find", "-name", "-verbose"]"#));
+    fn var_lock_command_arguments_are_not_normalized() {
+        let args = ["nomad", "var", "lock", "-ttl", "20s", "-shell=false", "app/lock", "find", "-name", "-verbose"];
+        let normalized = normalize_flags(args.map(str::to_owned).to_vec());
+        assert_eq!(normalized[3..], ["--ttl", "20s", "--shell=false", "app/lock", "find", "-name", "-verbose"]);
+        assert!(format!("{:?}", parse(normalized).unwrap()).contains(r#"["app/lock", "find", "-name", "-verbose"]"#));
     }
 
     #[test]
-    fn a_misspelt_command_gets_a_suggestion() {
-        for (words, suggestion) in [
+    fn suggests_a_misspelt_command() {
+        for (args, suggestion) in [
             (["nomadctl", "jbo", "status"], Some("'job'")),
             (["nomadctl", "job", "statsu"], Some("'status'")),
             (["nomadctl", "keygen", "x"], None),
         ] {
-            let words = words.map(str::to_owned).to_vec();
-            let mut error = parse(words.clone()).unwrap_err();
-            suggest(&mut error, &words);
+            let args = args.map(str::to_owned).to_vec();
+            let mut error = parse(args.clone()).unwrap_err();
+            replace_suggestion(&mut error, &args);
             let text = error.to_string();
             assert_eq!(text.contains("similar"), suggestion.is_some(), "{text}");
             assert!(text.contains(suggestion.unwrap_or_default()), "{text}");
@@ -265,25 +270,25 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_v_asks_for_the_version() {
-        let got = |words: &[&str]| normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
-        assert_eq!(got(&["nomadctl", "-v"])[1], "--version");
-        assert_eq!(got(&["nomadctl", "node", "-v"])[2], "-v");
+    fn v_means_version_only_as_the_first_argument() {
+        let normalize = |args: &[&str]| normalize_flags(args.iter().map(|arg| (*arg).to_owned()).collect());
+        assert_eq!(normalize(&["nomadctl", "-v"])[1], "--version");
+        assert_eq!(normalize(&["nomadctl", "node", "-v"])[2], "-v");
     }
 
     #[test]
-    fn switches_take_true_and_false_and_the_last_word_counts() {
-        let parsed = |words: &[&str]| parse(words.iter().map(|word| (*word).to_owned()).collect());
-        assert!(parsed(&["nomadctl", "job", "status", "--verbose=true", "--short=false", "x"]).is_ok());
-        assert!(parsed(&["nomadctl", "job", "plan", "--diff=false", "--verbose=false", "--diff", "x"]).is_ok());
-        assert!(parsed(&["nomadctl", "job", "status", "--verbose=maybe"]).is_err());
-        assert_eq!(parsed(&["nomadctl", "job", "statsu"]).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
+    fn boolean_flags_accept_explicit_values_and_repetition() {
+        let parse_args = |args: &[&str]| parse(args.iter().map(|arg| (*arg).to_owned()).collect());
+        assert!(parse_args(&["nomadctl", "job", "status", "--verbose=true", "--short=false", "x"]).is_ok());
+        assert!(parse_args(&["nomadctl", "job", "plan", "--diff=false", "--verbose=false", "--diff", "x"]).is_ok());
+        assert!(parse_args(&["nomadctl", "job", "status", "--verbose=maybe"]).is_err());
+        assert_eq!(parse_args(&["nomadctl", "job", "statsu"]).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
     }
 
     #[test]
-    fn the_tree_is_sound_and_one_dash_is_enough() {
-        tree().debug_assert();
-        let words = [
+    fn command_tree_is_valid_and_long_flags_accept_one_dash() {
+        command_tree().debug_assert();
+        let args = [
             "nomadctl",
             "job",
             "run",
@@ -298,7 +303,7 @@ mod tests {
             "--",
             "-verbose",
         ];
-        let got = normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
+        let normalized = normalize_flags(args.iter().map(|arg| (*arg).to_owned()).collect());
         let expected = [
             "nomadctl",
             "job",
@@ -314,6 +319,6 @@ mod tests {
             "--",
             "-verbose",
         ];
-        assert_eq!(got, expected);
+        assert_eq!(normalized, expected);
     }
 }

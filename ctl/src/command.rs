@@ -43,7 +43,7 @@ pub mod volume;
 
 use clap::Subcommand;
 
-use crate::context::{Context, Needs};
+use crate::context::{AgentAccess, Context};
 use crate::failure::CommandResult;
 
 /// The top-level commands and command groups.
@@ -140,12 +140,12 @@ pub enum Command {
 
 impl Command {
     /// Returns whether the command contacts an agent.
-    pub fn needs(&self) -> Needs {
+    pub fn needs(&self) -> AgentAccess {
         match self {
             Self::Doctor(_) | Self::Fmt(_) | Self::Tls(_) | Self::Version(_) | Self::Completions(_) | Self::Man(_) => {
-                Needs::Nothing
+                AgentAccess::Unused
             }
-            _ => Needs::Agent,
+            _ => AgentAccess::Required,
         }
     }
     /// Runs the selected subcommand.

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 
 /// The global flags.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Global {
+pub struct GlobalFlags {
     /// Address of the agent [default: http://127.0.0.1:4646]
     #[arg(long, env = "NOMAD_ADDR", hide_env = true, global = true, value_name = "ADDR", help_heading = "General")]
     pub address: Option<String>,
@@ -91,7 +91,7 @@ pub struct Context {
     /// Whether output is coloured.
     pub color: bool,
     /// Whether standard output is a terminal.
-    pub terminal: bool,
+    pub is_terminal: bool,
     /// Whether the command's page of the web UI is opened.
     pub open_ui: bool,
     /// The value of `-namespace`, as opposed to that of the environment.
@@ -100,17 +100,17 @@ pub struct Context {
 
 /// Whether a command contacts an agent. Invalid connection settings are an error only if it does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum AgentAccess {
     /// The command contacts an agent.
-    Agent,
+    Required,
     /// The command works locally.
-    Nothing,
+    Unused,
 }
 
 /// The agent address if neither `-address` nor `NOMAD_ADDR` is set.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:4646";
 
-impl Global {
+impl GlobalFlags {
     /// Collects the TLS flags. Empty values count as unset.
     fn tls(&self) -> TlsSettings {
         let file = |file: &Option<String>| file.as_ref().filter(|file| !file.is_empty()).map(PathBuf::from);
@@ -131,39 +131,39 @@ impl Global {
 
 /// Creates a client for an address. Basic auth credentials come from the address or from `NOMAD_HTTP_AUTH`.
 fn client(address: &str, settings: &TlsSettings) -> Result<Client, Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::new(format!("Error initializing client: {error}"));
-    let (address, user) = Address::with_user(address).map_err(|error| failed(&error))?;
+    let to_failure = |error: &dyn std::fmt::Display| Failure::new(format!("Error initializing client: {error}"));
+    let (address, user) = Address::with_user(address).map_err(|error| to_failure(&error))?;
     let from_environment = || std::env::var("NOMAD_HTTP_AUTH").ok().filter(|text| !text.is_empty());
     let mut client = Client::new(address);
-    client.basic = user.or_else(|| from_environment().map(|text| BasicAuth::of(&text)));
+    client.basic = user.or_else(|| from_environment().map(|text| BasicAuth::from_credentials(&text)));
     if matches!(client.address, Address::Tls { .. }) {
-        client.tls = Some(Tls::load(settings).map_err(|error| failed(&error))?);
+        client.tls = Some(Tls::load(settings).map_err(|error| to_failure(&error))?);
     }
     Ok(client)
 }
 
 impl Context {
     /// Reads flags and environment.
-    pub fn new(global: &Global, needs: Needs) -> Result<Self, Failure> {
-        let mut client = match (global.client(), needs) {
+    pub fn new(global: &GlobalFlags, agent_access: AgentAccess) -> Result<Self, Failure> {
+        let mut client = match (global.client(), agent_access) {
             (Ok(client), _) => client,
-            (Err(failure), Needs::Agent) => return Err(failure),
-            (Err(_), Needs::Nothing) => Global::default().client()?,
+            (Err(failure), AgentAccess::Required) => return Err(failure),
+            (Err(_), AgentAccess::Unused) => GlobalFlags::default().client()?,
         };
-        let terminal = std::io::stdout().is_terminal();
-        let wants_color = global.force_color || (terminal && std::env::var_os("NO_COLOR").is_none());
+        let is_terminal = std::io::stdout().is_terminal();
+        let wants_color = global.force_color || (is_terminal && std::env::var_os("NO_COLOR").is_none());
         client.region = global.region.clone().unwrap_or_default();
         client.namespace =
             global.namespace.clone().or_else(|| std::env::var("NOMAD_NAMESPACE").ok()).unwrap_or_default();
         client.token = global.token.as_deref().unwrap_or_default().trim().to_owned();
-        if needs == Needs::Agent && !client.token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if agent_access == AgentAccess::Required && !client.token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Failure::new("The token in -token or NOMAD_TOKEN contains spaces or other invalid characters"));
         }
         Ok(Self {
             client,
             tls: global.tls(),
             color: wants_color && !global.no_color,
-            terminal,
+            is_terminal,
             open_ui: global.ui,
             namespace_flag: global.namespace.clone(),
         })

@@ -49,7 +49,7 @@ impl Failure {
             ApiError::Status { body, .. } if body.ends_with(NO_LEADER) => format!("\n{}", no_leader_advice()),
             _ => String::new(),
         };
-        Self::new(format!("Error {action}: {}{hint}", chain(error)))
+        Self::new(format!("Error {action}: {}{hint}", format_error_chain(error)))
     }
     /// A failure to write the output, such as a full disk. A broken pipe, as in `nomadctl alloc logs ID | head -1`,
     /// exits without a message.
@@ -61,20 +61,20 @@ impl Failure {
     }
     /// A usage error, followed by a pointer to the command's help.
     pub fn usage(message: &str, command: &str) -> Self {
-        Self::new(format!("{message}\nFor additional help try '{} {command} -help'", program()))
+        Self::new(format!("{message}\nFor additional help try '{} {command} -help'", program_name()))
     }
 }
 
 /// The name that this program was started under: `nomadctl` or `nomad`.
-pub fn program() -> &'static str {
+pub fn program_name() -> &'static str {
     let name = std::env::args_os().next().unwrap_or_default();
     let name = std::path::Path::new(&name).file_name().unwrap_or_default();
     if name == "nomad" { "nomad" } else { "nomadctl" }
 }
 
 /// Formats a command to suggest, with `-namespace` if needed. `name` may include flags.
-pub fn command(name: &str, namespace: &str, arguments: &str) -> String {
-    let program = program();
+pub fn suggested_command(name: &str, namespace: &str, arguments: &str) -> String {
+    let program = program_name();
     let arguments = crate::text::printable(arguments);
     match namespace {
         "" | "default" => format!("{program} {name} {arguments}"),
@@ -95,7 +95,7 @@ fn unreachable_advice(address: &nomadd_api::Address) -> String {
         "No agent responds at {address}. On its host, check the service with 'systemctl status nomadd' and the \
          setup with '{} doctor'.\nSelect another agent with -address or NOMAD_ADDR; to try nomadd out, start one \
          with 'nomadd agent -dev'",
-        program()
+        program_name()
     )
 }
 
@@ -107,7 +107,7 @@ fn no_leader_advice() -> String {
          which are missing.\nA new cluster elects a leader when bootstrap_expect servers of one region have joined: \
          connect them with '{program} server join ADDRESS'.\nIn an existing cluster, restart the servers with their \
          data. If they are lost, see operations.md, \"Recover from lost quorum\"",
-        program = program()
+        program = program_name()
     )
 }
 
@@ -115,7 +115,7 @@ fn no_leader_advice() -> String {
 ///
 /// The API rejects invalid input with status 400 or, as Nomad does, 500. Those codes are left out, because they
 /// suggest a fault of the server.
-pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn format_error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     match error.downcast_ref::<ApiError>() {
         Some(error @ ApiError::Status { status: 400 | 500, body }) if !body.is_empty() => sanitize(&error.reason()),
         _ => sanitize(&nomadd_text::error_chain(error)),
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unreachable_agent_and_a_missing_leader_come_with_advice() {
+    fn unreachable_agent_and_missing_leader_errors_include_advice() {
         let address = "http://10.0.0.1:4646".parse().unwrap();
         let error = std::io::ErrorKind::ConnectionRefused.into();
         let unreachable = ApiError::Unreachable { request: "Get".to_owned(), address, error };

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nomadd_api::{Address, Request, segment};
+use nomadd_api::{Address, Request, encode_path_segment};
 use serde_json::Value;
 
 use crate::browser;
@@ -17,7 +17,7 @@ static HAS_PAGE: AtomicBool = AtomicBool::new(false);
 
 /// The page of a job.
 pub fn job_page(id: &str, namespace: &str) -> String {
-    format!("/jobs/{}@{}", segment(id), segment(namespace))
+    format!("/jobs/{}@{}", encode_path_segment(id), encode_path_segment(namespace))
 }
 
 /// Whether the command has named a page that `-ui` could open.
@@ -26,10 +26,10 @@ pub fn has_page() -> bool {
 }
 
 /// Prints `==> View SUBJECT in the Web UI: URL` if links are enabled, and opens the page with `-ui`.
-pub async fn web_ui(context: &Context, subject: &str, page: &str) {
+pub async fn print_web_ui_link(context: &Context, subject: &str, page: &str) {
     HAS_PAGE.store(true, Ordering::Relaxed);
     let url = format!("{}/ui{page}", context.client.address);
-    if are_links_wanted(context).await {
+    if links_enabled(context).await {
         let label = context.paint("1;35", &format!("==> View {subject} in the Web UI:"));
         eprintln!("\n\n{label} {}", context.paint("34", &printable(&url)));
     }
@@ -42,7 +42,7 @@ pub async fn web_ui(context: &Context, subject: &str, page: &str) {
 
 /// Whether to print links: `NOMAD_CLI_SHOW_HINTS` if set, or else the agent's `ui` block. False if the agent's
 /// configuration cannot be read.
-async fn are_links_wanted(context: &Context) -> bool {
+async fn links_enabled(context: &Context) -> bool {
     if matches!(context.client.address, Address::Unix(_)) {
         return false;
     }

@@ -13,7 +13,7 @@ pub const MAX_UPLOAD_BYTES: usize = 2 << 30;
 /// Why a file cannot be used. The caller names the file, because some paths may be mistyped secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {
-    #[error("{}", reason(.0))]
+    #[error("{}", format_io_error(.0))]
     Io(io::Error),
     /// The file is too large, or is not text.
     #[error("{0}")]
@@ -39,39 +39,39 @@ impl InputError {
 }
 
 /// Formats an I/O error as Go does: in lower case and without the errno number.
-pub fn reason(error: &io::Error) -> String {
+pub fn format_io_error(error: &io::Error) -> String {
     let text = error.to_string();
     if error.raw_os_error().is_some() { nomadd_text::without_errno(&text).to_lowercase() } else { text }
 }
 
 /// Reads a file or standard input unchanged.
-pub fn bytes(path: impl AsRef<Path>, limit: usize) -> Result<Vec<u8>, InputError> {
-    if path.as_ref().as_os_str() == "-" { stream(io::stdin(), limit) } else { file(path, limit) }
+pub fn read_bytes(path: impl AsRef<Path>, limit: usize) -> Result<Vec<u8>, InputError> {
+    if path.as_ref().as_os_str() == "-" { read_stream(io::stdin(), limit) } else { read_file(path, limit) }
 }
 
 /// Reads a file unchanged. `-` is an ordinary name here.
-pub fn file(path: impl AsRef<Path>, limit: usize) -> Result<Vec<u8>, InputError> {
+pub fn read_file(path: impl AsRef<Path>, limit: usize) -> Result<Vec<u8>, InputError> {
     Ok(nomadd_fs::read_bytes(path, limit as u64)?)
 }
 
 /// Reads an open stream to its end.
-pub fn stream(reader: impl Read, limit: usize) -> Result<Vec<u8>, InputError> {
+pub fn read_stream(reader: impl Read, limit: usize) -> Result<Vec<u8>, InputError> {
     Ok(nomadd_fs::read_bytes_from(reader, "standard input", limit as u64)?)
 }
 
 /// Reads a file or standard input as text in UTF-8 or UTF-16.
-pub fn text(path: impl AsRef<Path>, limit: usize) -> Result<String, InputError> {
-    nomadd_text::decode(&bytes(path, limit)?).map_err(|error| InputError::Content(ReadErrorKind::Decode(error)))
+pub fn read_text(path: impl AsRef<Path>, limit: usize) -> Result<String, InputError> {
+    nomadd_text::decode(&read_bytes(path, limit)?).map_err(|error| InputError::Content(ReadErrorKind::Decode(error)))
 }
 
 /// Reads a token and trims the surrounding whitespace.
-pub fn secret(path: &str) -> Result<String, InputError> {
-    let text = text(path, MAX_SECRET_BYTES)?;
+pub fn read_secret(path: &str) -> Result<String, InputError> {
+    let text = read_text(path, MAX_SECRET_BYTES)?;
     let mut words = text.split_whitespace();
     words.next().filter(|_| words.next().is_none()).map(str::to_owned).ok_or(InputError::NotOneToken)
 }
 
 /// The path that an argument names as `@FILE` or `-`; `None` if the argument is the value itself.
-pub fn path_of(argument: &str) -> Option<&str> {
+pub fn path_from_argument(argument: &str) -> Option<&str> {
     if argument == "-" { Some(argument) } else { argument.strip_prefix('@') }
 }

@@ -62,10 +62,10 @@ impl JobFile {
     }
     /// The schedule that will launch it, if there is one. A parameterized job passes its schedule on to its children.
     pub fn schedule(&self) -> Option<nomadd_model::PeriodicConfig> {
-        let written = self.job.periodic.as_ref().filter(|_| !self.is_parameterized())?;
+        let config = self.job.periodic.as_ref().filter(|_| !self.is_parameterized())?;
         let mut periodic: nomadd_model::PeriodicConfig =
-            serde_json::to_value(written).and_then(serde_json::from_value).ok()?;
-        periodic.enabled = written.enabled != Some(false);
+            serde_json::to_value(config).and_then(serde_json::from_value).ok()?;
+        periodic.enabled = config.enabled != Some(false);
         periodic.spec_type = "cron".into();
         Some(periodic)
     }
@@ -110,7 +110,7 @@ pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
 /// Reads the text of a local job file.
 fn read_local(path: &str) -> Result<String, String> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
-    crate::input::text(path, SIZE_LIMIT).map_err(|error| match error.io_kind() {
+    crate::input::read_text(path, SIZE_LIMIT).map_err(|error| match error.io_kind() {
         Some(ErrorKind::NotFound) => format!("source path error: stat {}: {error}", absolute.display()),
         Some(ErrorKind::IsADirectory) => format!("{} is a directory, not a job file", absolute.display()),
         _ => error.to_string(),
@@ -125,17 +125,17 @@ fn from_json(text: String) -> Result<JobFile, String> {
 
 fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> {
     let name = if path == "-" { "stdin" } else { path };
-    let failed = |text: String| format!("Error parsing job file from {name}:\n{text}");
+    let parse_error = |text: String| format!("Error parsing job file from {name}:\n{text}");
     let mut variables = Variables::default();
     for flag in &flags.variables {
-        let (name, value) = flag
-            .split_once('=')
-            .ok_or_else(|| failed(format!("the flag -var {flag:?} has no equals sign: -var NAME=VALUE is expected")))?;
+        let (name, value) = flag.split_once('=').ok_or_else(|| {
+            parse_error(format!("the flag -var {flag:?} has no equals sign: -var NAME=VALUE is expected"))
+        })?;
         variables.flags.push((name.to_owned(), value.to_owned()));
     }
     for path in &flags.variable_files {
-        let text = crate::input::text(path, SIZE_LIMIT).map_err(|error| {
-            failed(format!(
+        let text = crate::input::read_text(path, SIZE_LIMIT).map_err(|error| {
+            parse_error(format!(
                 "unable to parse var file: <nil>: Failed to read file; failed to read {path:?}: open {path}: {error}"
             ))
         })?;
@@ -157,7 +157,7 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
         seed: now.0.unsigned_abs() ^ (u64::from(std::process::id()) << 32),
     };
     let source = Source { name, text: &text };
-    let parsed = nomadd_jobspec::parse(source, &options).map_err(|errors| failed(errors.to_string()))?;
+    let parsed = nomadd_jobspec::parse(source, &options).map_err(|errors| parse_error(errors.to_string()))?;
     let format = if parsed.dialect == Dialect::Hcl1 { "hcl1" } else { "hcl2" };
     let from_environment = options.variables.env.iter().filter_map(|(name, value)| {
         let name = name.strip_prefix("NOMAD_VAR_")?;

@@ -1,6 +1,6 @@
 //! Monitors an evaluation and the deployment that it starts, and prints each change.
 //!
-//! `evaluation` follows the chain of evaluations and then the deployment, and returns the exit code. `deployment` is
+//! `follow_evaluation` follows the chain of evaluations and then the deployment, and returns the exit code. `deployment` is
 //! also used on its own.
 
 mod deployment;
@@ -14,11 +14,11 @@ use nomadd_model::{
     AllocationId, AllocationListStub, ClientStatus, DeploymentStatus, DesiredStatus, Evaluation, EvaluationStatus,
 };
 
-pub use deployment::{Rollout, deployment};
+pub use deployment::{DeploymentOutcome, follow_deployment};
 
 use crate::command::{find, job};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, command};
+use crate::failure::{CommandResult, Failure, suggested_command};
 use crate::show::{dependencies, placement};
 use crate::text::{self, IdLength};
 
@@ -28,12 +28,12 @@ pub struct MonitorResult {
     /// Whether some allocations could not be placed.
     pub unplaced: bool,
     /// The result of its deployment, if it had one.
-    pub deployment: Option<Rollout>,
+    pub deployment: Option<DeploymentOutcome>,
 }
 
 impl MonitorResult {
     /// Returns the exit code: 1 if the deployment did not succeed, and without a deployment 2 if placement failed.
-    pub fn code(self) -> u8 {
+    pub fn exit_code(self) -> u8 {
         match self.deployment.map(|rollout| rollout.status) {
             Some(DeploymentStatus::Successful) => 0,
             Some(_) => 1,
@@ -44,25 +44,26 @@ impl MonitorResult {
 }
 
 /// Monitors an evaluation and its deployment until they finish.
-pub async fn evaluation(context: &Context, id: &str, length: IdLength) -> CommandResult {
-    watch(context, id, length).await.map(MonitorResult::code)
+pub async fn follow_evaluation(context: &Context, id: &str, length: IdLength) -> CommandResult {
+    watch(context, id, length).await.map(MonitorResult::exit_code)
 }
 
 /// Like [`evaluation`], but returns the detailed result.
 pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<MonitorResult, Failure> {
     let mut id = id.to_owned();
     loop {
-        head(context, &format!("Monitoring evaluation {:?}", length.id(&id)));
+        print_heading(context, &format!("Monitoring evaluation {:?}", length.format(&id)));
         let (evaluation, unplaced) = watch_one(context, &id, length).await?;
         if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
             let client = &find::with_namespace(context, &evaluation.namespace).client;
-            let unmet = dependencies::unmet(&job::read::dependencies(client, &evaluation.job_id).await?);
-            unmet.iter().for_each(|message| detail(message));
+            let unmet =
+                dependencies::unmet_messages(&job::requests::fetch_dependencies(client, &evaluation.job_id).await?);
+            unmet.iter().for_each(|message| print_detail(message));
         }
         if evaluation.next_eval.is_some() {
             if evaluation.wait.0 > 0 {
-                let next = length.id(evaluation.next_eval);
-                head(context, &format!("Monitoring next evaluation {next:?} in {}", evaluation.wait));
+                let next = length.format(evaluation.next_eval);
+                print_heading(context, &format!("Monitoring next evaluation {next:?} in {}", evaluation.wait));
                 tokio::time::sleep(evaluation.wait.to_std()).await;
             }
             id = evaluation.next_eval.to_string();
@@ -73,24 +74,25 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
         }
         let deployment_id = evaluation.deployment_id.to_string();
         // Nomad would monitor forever here, because a deployment without placements has no progress deadline.
-        if unplaced && deployment::is_empty(context, &deployment_id).await? {
-            head(context, "Nothing could be placed: the job waits for capacity");
-            let why = command("job why", &evaluation.namespace, &text::shell_word(&evaluation.job_id));
-            detail(&format!("See what would help: {why}"));
+        if unplaced && deployment::has_no_placements(context, &deployment_id).await? {
+            print_heading(context, "Nothing could be placed: the job waits for capacity");
+            let why_command =
+                suggested_command("job why", &evaluation.namespace, &text::shell_quote(&evaluation.job_id));
+            print_detail(&format!("See what would help: {why_command}"));
             return Ok(MonitorResult { unplaced, deployment: None });
         }
-        head(context, &format!("Monitoring deployment {:?}", length.id(&deployment_id)));
-        let status = deployment(context, &deployment_id, length, "    ").await?;
+        print_heading(context, &format!("Monitoring deployment {:?}", length.format(&deployment_id)));
+        let status = follow_deployment(context, &deployment_id, length, "    ").await?;
         return Ok(MonitorResult { unplaced, deployment: Some(status) });
     }
 }
 
 /// Monitors one evaluation until it is terminal.
 async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Evaluation, bool), Failure> {
-    let mut reported = Reported::default();
+    let mut printed = PrintedState::default();
     let mut index = 0;
     loop {
-        let path = format!("/v1/evaluation/{}", nomadd_api::segment(id));
+        let path = format!("/v1/evaluation/{}", nomadd_api::encode_path_segment(id));
         let mut request = Request::get(&path);
         if index > 0 {
             request = request.query("index", index).query("wait", "1s");
@@ -98,10 +100,10 @@ async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Eva
         let response = retry::call::<Evaluation>(context, request, |error| evaluation_failure(id, error)).await?;
         index = response.meta.index;
         let request = Request::get(format!("{path}/allocations"));
-        let failed = |error: &ApiError| Failure::request("reading allocations", error);
-        let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
-        for line in reported.update(&response.value, &allocations.value.unwrap_or_default(), length) {
-            detail(&line);
+        let to_failure = |error: &ApiError| Failure::request("reading allocations", error);
+        let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
+        for line in printed.update(&response.value, &allocations.value.unwrap_or_default(), length) {
+            print_detail(&line);
         }
         if response.value.status.is_terminal() {
             print_final_status(context, &response.value, length);
@@ -125,39 +127,39 @@ fn evaluation_failure(id: &str, error: &ApiError) -> Failure {
 /// Prints the final status of an evaluation and its placement failures.
 fn print_final_status(context: &Context, evaluation: &Evaluation, length: IdLength) {
     let mut line =
-        format!("Evaluation {:?} finished with status {:?}", length.id(evaluation.id), evaluation.status.as_str());
+        format!("Evaluation {:?} finished with status {:?}", length.format(evaluation.id), evaluation.status.as_str());
     if evaluation.failed_tg_allocs.is_empty() {
-        return head(context, &line);
+        return print_heading(context, &line);
     }
     line.push_str(" but failed to place all allocations:");
-    head(context, &line);
+    print_heading(context, &line);
     for (group, metric) in &evaluation.failed_tg_allocs {
-        detail(&placement::headline(group, metric));
+        print_detail(&placement::headline(group, metric));
         for reason in placement::reasons(metric, "      ") {
             println!("{reason}");
         }
     }
     if evaluation.blocked_eval.is_some() {
-        detail(&format!(
+        print_detail(&format!(
             "Evaluation {:?} waiting for additional capacity to place remainder",
-            length.id(evaluation.blocked_eval)
+            length.format(evaluation.blocked_eval)
         ));
     }
 }
 
 /// Prints a heading with `==> ` and the time.
-pub fn head(context: &Context, text: &str) {
-    println!("{}", context.bold(&format!("==> {}: {}", text::local(text::now()), text::printable(text))));
+pub fn print_heading(context: &Context, text: &str) {
+    println!("{}", context.bold(&format!("==> {}: {}", text::local_time(text::now()), text::printable(text))));
 }
 
 /// Prints an indented line with the time.
-pub fn detail(text: &str) {
-    println!("    {}: {}", text::local(text::now()), text::printable(text));
+pub fn print_detail(text: &str) {
+    println!("    {}: {}", text::local_time(text::now()), text::printable(text));
 }
 
 /// The state that has already been printed.
 #[derive(Debug, Default)]
-struct Reported {
+struct PrintedState {
     node: bool,
     job: bool,
     deployment: bool,
@@ -165,13 +167,13 @@ struct Reported {
     allocations: BTreeMap<AllocationId, ClientStatus>,
 }
 
-impl Reported {
+impl PrintedState {
     /// Returns the lines for the changes since the previous call.
     fn update(&mut self, evaluation: &Evaluation, allocations: &[AllocationListStub], length: IdLength) -> Vec<String> {
         let mut lines = Vec::new();
         if !self.node && evaluation.node_id.is_some() {
             self.node = true;
-            lines.push(format!("Evaluation triggered by node {:?}", length.id(evaluation.node_id)));
+            lines.push(format!("Evaluation triggered by node {:?}", length.format(evaluation.node_id)));
         }
         if !self.job && !evaluation.job_id.is_empty() {
             self.job = true;
@@ -179,11 +181,12 @@ impl Reported {
         }
         if !self.deployment && evaluation.deployment_id.is_some() {
             self.deployment = true;
-            lines.push(format!("Evaluation within deployment: {:?}", length.id(evaluation.deployment_id)));
+            lines.push(format!("Evaluation within deployment: {:?}", length.format(evaluation.deployment_id)));
         }
         for allocation in allocations {
-            let id = length.id(allocation.id);
-            let placement = || format!("node {:?}, group {:?}", length.id(allocation.node_id), &*allocation.task_group);
+            let id = length.format(allocation.id);
+            let placement =
+                || format!("node {:?}, group {:?}", length.format(allocation.node_id), &*allocation.task_group);
             match self.allocations.insert(allocation.id, allocation.client_status) {
                 None if allocation.create_index < evaluation.create_index => {
                     lines.push(format!("Allocation {id:?} modified: {}", placement()));
@@ -191,23 +194,23 @@ impl Reported {
                 None if allocation.desired_status == DesiredStatus::Run => {
                     lines.push(format!("Allocation {id:?} created: {}", placement()));
                 }
-                Some(before) if before != allocation.client_status => {
+                Some(previous) if previous != allocation.client_status => {
                     let description = match allocation.client_description.as_str() {
                         "" => String::new(),
                         text => format!(" ({text})"),
                     };
-                    let now = allocation.client_status.as_str();
+                    let current = allocation.client_status.as_str();
                     lines.push(format!(
-                        "Allocation {id:?} status changed: {:?} -> {now:?}{description}",
-                        before.as_str()
+                        "Allocation {id:?} status changed: {:?} -> {current:?}{description}",
+                        previous.as_str()
                     ));
                 }
                 _ => {}
             }
         }
         if self.status != evaluation.status && evaluation.status != EvaluationStatus::Pending {
-            let (before, now) = (self.status.as_str(), evaluation.status.as_str());
-            lines.push(format!("Evaluation status changed: {before:?} -> {now:?}"));
+            let (previous, current) = (self.status.as_str(), evaluation.status.as_str());
+            lines.push(format!("Evaluation status changed: {previous:?} -> {current:?}"));
         }
         self.status = evaluation.status;
         lines
@@ -220,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    fn evaluation(status: &str, deployment: &str) -> Evaluation {
+    fn follow_evaluation(status: &str, deployment: &str) -> Evaluation {
         serde_json::from_value(json!({"ID": "774ec9a0-0000-0000-0000-000000000000", "JobID": "web", "Status": status,
             "CreateIndex": 10, "DeploymentID": deployment}))
         .unwrap()
@@ -234,12 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn every_change_is_reported_once_in_nomads_words() {
-        let mut reported = Reported::default();
+    fn each_change_is_reported_once_in_nomad_format() {
+        let mut printed = PrintedState::default();
         let short = IdLength::Short;
         let updates =
             [allocation("01d10cc4", 11, "pending", ""), allocation("9404ea8f", 5, "running", "Tasks are running")];
-        let lines = reported.update(&evaluation("pending", ""), &updates, short);
+        let lines = printed.update(&follow_evaluation("pending", ""), &updates, short);
         assert_eq!(
             lines,
             [
@@ -249,22 +252,26 @@ mod tests {
             ]
         );
         let updates = [allocation("01d10cc4", 11, "running", "Tasks are running"), updates[1].clone()];
-        let done = evaluation("complete", "042095bf-0000-0000-0000-000000000000");
+        let done = follow_evaluation("complete", "042095bf-0000-0000-0000-000000000000");
         assert_eq!(
-            reported.update(&done, &updates, short),
+            printed.update(&done, &updates, short),
             [
                 "Evaluation within deployment: \"042095bf\"",
                 "Allocation \"01d10cc4\" status changed: \"pending\" -> \"running\" (Tasks are running)",
                 "Evaluation status changed: \"pending\" -> \"complete\"",
             ]
         );
-        assert!(reported.update(&done, &updates, short).is_empty());
+        assert!(printed.update(&done, &updates, short).is_empty());
     }
 
     #[test]
-    fn the_deployment_decides_the_exit_code_before_placements_do() {
+    fn deployment_status_takes_precedence_in_the_exit_code() {
         let code = |unplaced, deployment: Option<DeploymentStatus>| {
-            MonitorResult { unplaced, deployment: deployment.map(|status| Rollout { status, rollback: None }) }.code()
+            MonitorResult {
+                unplaced,
+                deployment: deployment.map(|status| DeploymentOutcome { status, find_rollback: None }),
+            }
+            .exit_code()
         };
         assert_eq!(code(true, None), 2);
         assert_eq!(code(false, None), 0);

@@ -21,7 +21,7 @@ pub struct Output {
 }
 
 /// Adds the fields that the API omits when empty to a JSON object. An example is `Evaluation::complete`.
-pub type Complete = fn(&mut Map<String, Value>);
+pub type FillOmittedFn = fn(&mut Map<String, Value>);
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -38,13 +38,13 @@ pub enum Format {
 
 impl Output {
     /// Whether a machine-readable format is requested.
-    pub fn is_raw(&self) -> bool {
+    pub fn is_machine_readable(&self) -> bool {
         self.json || self.template.is_some() || !matches!(self.format, None | Some(Format::Table))
     }
 
     /// Prints a value in the requested format. For the default format it prints nothing and returns false.
     pub fn print(&self, response: &impl serde::Serialize) -> Result<bool, Failure> {
-        if !self.is_raw() {
+        if !self.is_machine_readable() {
             return Ok(false);
         }
         let value = serde_json::to_value(response)
@@ -54,8 +54,12 @@ impl Output {
     }
 
     /// Like [`Self::render`], but first adds the omitted fields of an API object or a list of them.
-    pub fn render_complete(&self, value: &Value, complete: Complete) -> Result<Option<String>, Failure> {
-        if !self.is_raw() {
+    pub fn render_with_omitted_fields(
+        &self,
+        value: &Value,
+        complete: FillOmittedFn,
+    ) -> Result<Option<String>, Failure> {
+        if !self.is_machine_readable() {
             return Ok(None);
         }
         let mut value = value.clone();
@@ -91,13 +95,13 @@ impl Output {
 }
 
 /// Adds the omitted fields to an object or list, and to the nested lists whose items omit fields.
-fn fill_omitted(value: &mut Value, complete: Complete) {
+fn fill_omitted(value: &mut Value, complete: FillOmittedFn) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| fill_omitted(item, complete)),
         Value::Object(fields) => {
             complete(fields);
             for (name, field) in fields {
-                let inner: Complete = match name.as_str() {
+                let inner: FillOmittedFn = match name.as_str() {
                     "Evaluations" if field.is_array() => Evaluation::complete,
                     "Networks" if field.is_array() => NetworkResource::complete,
                     "DynamicPorts" | "ReservedPorts" if field.is_array() => Port::complete,

@@ -18,7 +18,7 @@ impl Table {
         Self { rows: vec![header.iter().map(|cell| printable(&cell.to_string())).collect()] }
     }
     /// Adds a row; an empty cell stays empty.
-    pub fn row<T: ToString>(&mut self, cells: impl IntoIterator<Item = T>) {
+    pub fn add_row<T: ToString>(&mut self, cells: impl IntoIterator<Item = T>) {
         self.rows.push(cells.into_iter().map(|cell| printable(&cell.to_string())).collect());
     }
     /// Whether there is only the header.
@@ -26,7 +26,7 @@ impl Table {
         self.rows.len() <= 1
     }
     /// Returns the text without a trailing newline.
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| {
             self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
@@ -49,11 +49,11 @@ impl Table {
 
 /// `Key   = value` lines.
 #[derive(Clone, Debug, Default)]
-pub struct Block {
+pub struct KeyValueBlock {
     rows: Vec<(String, String)>,
 }
 
-impl Block {
+impl KeyValueBlock {
     /// An empty block.
     pub fn new() -> Self {
         Self::default()
@@ -61,16 +61,16 @@ impl Block {
     /// Adds a line; an empty value is `<none>`.
     #[must_use]
     pub fn with(mut self, key: &str, value: impl ToString) -> Self {
-        self.put(key, value);
+        self.add(key, value);
         self
     }
     /// Adds a line; an empty value is `<none>`.
-    pub fn put(&mut self, key: &str, value: impl ToString) {
+    pub fn add(&mut self, key: &str, value: impl ToString) {
         let value = printable(&value.to_string());
         self.rows.push((printable(key), if value.is_empty() { "<none>".to_owned() } else { value }));
     }
     /// Returns the text without a trailing newline.
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let width = self.rows.iter().map(|(key, _)| key.chars().count()).max().unwrap_or(0);
         let lines =
             self.rows.iter().map(|(key, value)| format!("{key}{} = {value}", " ".repeat(width - key.chars().count())));
@@ -83,19 +83,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_padded_but_the_last() {
+    fn all_columns_but_the_last_are_padded() {
         let mut table = Table::new(&["ID", "Status"]);
-        table.row(["web", "running"]);
-        table.row(["a-long-name", ""]);
-        assert_eq!(table.text(), "ID           Status\nweb          running\na-long-name  ");
-        assert_eq!(Block::new().with("ID", "web").with("Priority", "").text(), "ID       = web\nPriority = <none>");
+        table.add_row(["web", "running"]);
+        table.add_row(["a-long-name", ""]);
+        assert_eq!(table.render(), "ID           Status\nweb          running\na-long-name  ");
+        assert_eq!(
+            KeyValueBlock::new().with("ID", "web").with("Priority", "").render(),
+            "ID       = web\nPriority = <none>"
+        );
     }
 
     #[test]
-    fn control_characters_stay_text() {
+    fn control_characters_are_escaped() {
         let mut table = Table::new(&["ID"]);
-        table.row(["a\nb\u{1b}[31m"]);
-        assert_eq!(table.text(), "ID\na\\nb\\x1b[31m");
-        assert_eq!(Block::new().with("a\r", "b\u{202e}").text(), "a\\r = b\\u{202e}");
+        table.add_row(["a\nb\u{1b}[31m"]);
+        assert_eq!(table.render(), "ID\na\\nb\\x1b[31m");
+        assert_eq!(KeyValueBlock::new().with("a\r", "b\u{202e}").render(), "a\\r = b\\u{202e}");
     }
 }

@@ -21,11 +21,11 @@ pub enum IdLength {
 
 impl IdLength {
     /// Returns the full length with `-verbose`, and otherwise the short one.
-    pub fn of(verbose: bool) -> Self {
+    pub fn from_verbose(verbose: bool) -> Self {
         if verbose { Self::Full } else { Self::Short }
     }
     /// Formats an ID at this length.
-    pub fn id(self, id: impl ToString) -> String {
+    pub fn format(self, id: impl ToString) -> String {
         let mut id = id.to_string();
         if self == Self::Short && id.len() > 8 && id.is_char_boundary(8) {
             id.truncate(8);
@@ -40,25 +40,25 @@ pub fn now() -> Time {
 }
 
 /// RFC 3339 with seconds in the user's time zone; `N/A` when there is no time.
-pub fn local(time: Time) -> String {
-    zoned(time, local_zone(), "%Y-%m-%dT%H:%M:%S%:z")
+pub fn local_time(time: Time) -> String {
+    format_time(time, local_zone(), "%Y-%m-%dT%H:%M:%S%:z")
 }
 
-/// Like [`local`], with milliseconds.
-pub fn precise(time: Time) -> String {
-    zoned(time, local_zone(), "%Y-%m-%dT%H:%M:%S%.3f%:z")
+/// Like [`local_time`], with milliseconds.
+pub fn local_time_millis(time: Time) -> String {
+    format_time(time, local_zone(), "%Y-%m-%dT%H:%M:%S%.3f%:z")
 }
 
 /// The user's time zone.
 pub fn local_zone() -> &'static TimeZone {
     static ZONE: OnceLock<TimeZone> = OnceLock::new();
-    ZONE.get_or_init(|| zone(std::env::var("TZ").ok().as_deref()))
+    ZONE.get_or_init(|| load_zone(std::env::var("TZ").ok().as_deref()))
 }
 
 /// Loads the time zone from `TZ` or `/etc/localtime`, and falls back to UTC.
 ///
 /// Only one file is read, because indexing the zone database would take longer than most commands.
-fn zone(variable: Option<&str>) -> TimeZone {
+fn load_zone(variable: Option<&str>) -> TimeZone {
     let name = match variable {
         None => "/etc/localtime",
         Some(name) => name.trim_start_matches(':'),
@@ -66,22 +66,22 @@ fn zone(variable: Option<&str>) -> TimeZone {
     let path = Path::new("/usr/share/zoneinfo").join(name);
     let is_safe_path =
         !name.is_empty() && !Path::new(name).components().any(|component| component == Component::ParentDir);
-    let file = is_safe_path.then(|| crate::input::file(path, MAX_ZONE_BYTES).ok()).flatten();
+    let file = is_safe_path.then(|| crate::input::read_file(path, MAX_ZONE_BYTES).ok()).flatten();
     let from_file = file.and_then(|bytes| TimeZone::tzif(name, &bytes).ok());
     from_file.or_else(|| TimeZone::posix(name).ok()).unwrap_or(TimeZone::UTC)
 }
 
 /// RFC 3339 with seconds in UTC; `N/A` when there is no time.
-pub fn utc(time: Time) -> String {
-    zoned(time, &TimeZone::UTC, "%Y-%m-%dT%H:%M:%S%:z")
+pub fn utc_time(time: Time) -> String {
+    format_time(time, &TimeZone::UTC, "%Y-%m-%dT%H:%M:%S%:z")
 }
 
 /// RFC 3339 with seconds in the given time zone.
-pub fn in_zone(time: Time, zone: &TimeZone) -> String {
-    zoned(time, zone, "%Y-%m-%dT%H:%M:%S%:z")
+pub fn time_in_zone(time: Time, zone: &TimeZone) -> String {
+    format_time(time, zone, "%Y-%m-%dT%H:%M:%S%:z")
 }
 
-fn zoned(time: Time, zone: &TimeZone, format: &str) -> String {
+fn format_time(time: Time, zone: &TimeZone, format: &str) -> String {
     let Ok(timestamp) = Timestamp::from_nanosecond(i128::from(time.0)) else { return "N/A".to_owned() };
     if time == Time::default() {
         return "N/A".to_owned();
@@ -92,20 +92,20 @@ fn zoned(time: Time, zone: &TimeZone, format: &str) -> String {
 }
 
 /// `5s ago`, `3m51s ago`, `3s from now`: two units at most.
-pub fn ago(time: Time, now: Time) -> String {
+pub fn relative_time(time: Time, now: Time) -> String {
     if time == Time::default() {
         return "N/A".to_owned();
     }
     let duration = now.since(time);
     if duration.0 < 0 {
-        format!("{} from now", two_units(Duration(-duration.0)))
+        format!("{} from now", short_duration(Duration(-duration.0)))
     } else {
-        format!("{} ago", two_units(duration))
+        format!("{} ago", short_duration(duration))
     }
 }
 
 /// Formats a duration with at most two units: `1mo2d`, `3h5m`, `2m`, `0s`.
-pub fn two_units(duration: Duration) -> String {
+pub fn short_duration(duration: Duration) -> String {
     const UNITS: &[(u64, &str)] =
         &[(31_536_000, "y"), (2_592_000, "mo"), (86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
     let mut seconds = duration.0.unsigned_abs() / 1_000_000_000;
@@ -125,12 +125,12 @@ pub fn two_units(duration: Duration) -> String {
 }
 
 /// Formats a duration in whole seconds, with all units: `21h0m13s`, `1s`.
-pub fn seconds(duration: Duration) -> String {
+pub fn whole_seconds(duration: Duration) -> String {
     Duration(duration.0 / 1_000_000_000 * 1_000_000_000).to_string()
 }
 
 /// Bytes in IEC units: `0 B`, `4.0 KiB`, `18 MiB`.
-pub fn bytes(count: u64) -> String {
+pub fn byte_size(count: u64) -> String {
     const UNITS: &[&str] = &["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 10 {
         return format!("{count} B");
@@ -166,11 +166,11 @@ pub fn printable_lines(text: &str) -> String {
 }
 
 /// Quotes an argument of a suggested command if a shell would interpret it.
-pub fn shell_word(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c)) {
-        return word.to_owned();
+pub fn shell_quote(argument: &str) -> String {
+    if !argument.is_empty() && argument.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c)) {
+        return argument.to_owned();
     }
-    format!("'{}'", printable(word).replace('\'', "'\\''"))
+    format!("'{}'", printable(argument).replace('\'', "'\\''"))
 }
 
 #[cfg(test)]
@@ -180,28 +180,28 @@ mod tests {
     #[test]
     fn durations_have_at_most_two_units() {
         for (seconds, text) in [(0, "0s"), (5, "5s"), (231, "3m51s"), (60, "1m"), (3600 * 26, "1d2h"), (3605, "1h")] {
-            assert_eq!(two_units(Duration::from_secs(seconds)), text);
+            assert_eq!(short_duration(Duration::from_secs(seconds)), text);
         }
-        assert_eq!(ago(Time(1_000_000_000), Time(4_000_000_000)), "3s ago");
-        assert_eq!(ago(Time(4_000_000_000), Time(1_000_000_000)), "3s from now");
+        assert_eq!(relative_time(Time(1_000_000_000), Time(4_000_000_000)), "3s ago");
+        assert_eq!(relative_time(Time(4_000_000_000), Time(1_000_000_000)), "3s from now");
     }
 
     #[test]
-    fn times_are_shown_in_the_zone_of_the_user() {
+    fn times_use_the_local_time_zone() {
         let (time, format) = (Time(1_795_258_725_000_000_000), "%Y-%m-%dT%H:%M:%S%:z");
-        assert_eq!(zoned(time, &zone(Some("CST-8")), format), "2026-11-21T18:58:45+08:00");
+        assert_eq!(format_time(time, &load_zone(Some("CST-8")), format), "2026-11-21T18:58:45+08:00");
         for utc in ["", "UTC", "Nowhere/Land", "../../etc/passwd"] {
-            assert_eq!(zoned(time, &zone(Some(utc)), format), "2026-11-21T10:58:45Z", "{utc:?}");
+            assert_eq!(format_time(time, &load_zone(Some(utc)), format), "2026-11-21T10:58:45Z", "{utc:?}");
         }
-        assert_eq!(zoned(Time::default(), &TimeZone::UTC, format), "N/A");
+        assert_eq!(format_time(Time::default(), &TimeZone::UTC, format), "N/A");
     }
 
     #[test]
-    fn sizes_are_as_nomad_prints_them() {
+    fn sizes_match_nomad_format() {
         for (count, text) in
             [(0, "0 B"), (4096, "4.0 KiB"), (18 << 20, "18 MiB"), (1_887_437, "1.8 MiB"), (24 << 30, "24 GiB")]
         {
-            assert_eq!(bytes(count), text);
+            assert_eq!(byte_size(count), text);
         }
     }
 }

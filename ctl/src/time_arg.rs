@@ -8,8 +8,8 @@ use crate::text;
 
 /// Parses a time. One without a zone is local, and a duration means that long ago.
 pub fn parse(text: &str) -> Result<Time, String> {
-    let read = read(text.trim(), &Timestamp::now().to_zoned_datetime(text::local_zone().clone()));
-    let nanoseconds = read.and_then(|timestamp| i64::try_from(timestamp.as_nanosecond()).ok());
+    let parsed = parse_relative_to(text.trim(), &Timestamp::now().to_zoned_datetime(text::local_zone().clone()));
+    let nanoseconds = parsed.and_then(|timestamp| i64::try_from(timestamp.as_nanosecond()).ok());
     nanoseconds.map(Time).ok_or_else(|| {
         format!(
             "{text:?} is not a time: use a duration (10m, 2h30m, 3d) or a point in time (14:30, yesterday, \
@@ -18,7 +18,7 @@ pub fn parse(text: &str) -> Result<Time, String> {
     })
 }
 
-fn read(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
+fn parse_relative_to(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let to_timestamp =
         |local: DateTime| local.to_zoned_datetime(now.time_zone().clone()).ok().map(|zoned| zoned.timestamp());
     match text {
@@ -68,10 +68,14 @@ mod tests {
             ("2026-12-01 08:00", "2026-12-01T00:00:00Z"),
             ("2026-12-01T08:00:00Z", "2026-12-01T08:00:00Z"),
         ] {
-            assert_eq!(read(text, &now).map(|timestamp| timestamp.to_string()).as_deref(), Some(expected), "{text}");
+            assert_eq!(
+                parse_relative_to(text, &now).map(|timestamp| timestamp.to_string()).as_deref(),
+                Some(expected),
+                "{text}"
+            );
         }
         for bad in ["", "soon", "10", "2026-13-01", "25:00", "1h1h"] {
-            assert_eq!(read(bad, &now), None, "{bad}");
+            assert_eq!(parse_relative_to(bad, &now), None, "{bad}");
         }
         assert!(parse("soon").unwrap_err().starts_with("\"soon\" is not a time: use a duration"));
     }

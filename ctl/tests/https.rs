@@ -4,27 +4,27 @@
 
 use std::process::Command;
 
-fn run(words: &[&str], variables: &[(&str, &str)]) -> (String, i32) {
+fn run(args: &[&str], variables: &[(&str, &str)]) -> (String, i32) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     // Nothing listens on port 9 (discard).
-    command.args(words).env_clear().env("NOMAD_ADDR", "https://127.0.0.1:9").envs(variables.iter().copied());
+    command.args(args).env_clear().env("NOMAD_ADDR", "https://127.0.0.1:9").envs(variables.iter().copied());
     let output = command.output().unwrap();
     (String::from_utf8(output.stderr).unwrap(), output.status.code().unwrap())
 }
 
 /// Returns the standard output of a run with basic auth credentials in the environment.
-fn stdout_of(words: &[&str], user: &str) -> String {
+fn stdout_of(args: &[&str], credentials: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-    let output = command.args(words).env_clear().env("NOMAD_HTTP_AUTH", user).output().unwrap();
+    let output = command.args(args).env_clear().env("NOMAD_HTTP_AUTH", credentials).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
 fn invalid_settings_are_reported_only_by_commands_that_use_them() {
-    let check = |words: &[&str], variables: &[(&str, &str)], expected: &str| {
-        let (err, code) = run(words, variables);
-        assert_eq!(code, 1, "{words:?}");
-        assert!(err.starts_with(expected), "{words:?}: {err}");
+    let check = |args: &[&str], variables: &[(&str, &str)], expected: &str| {
+        let (err, code) = run(args, variables);
+        assert_eq!(code, 1, "{args:?}");
+        assert!(err.starts_with(expected), "{args:?}: {err}");
     };
     let missing = "Error initializing client: Error loading CA File: open nope.pem: no such file or directory";
     check(&["server", "members"], &[("NOMAD_CACERT", "nope.pem")], missing);
@@ -48,16 +48,16 @@ fn invalid_settings_are_reported_only_by_commands_that_use_them() {
 }
 
 #[test]
-fn the_request_for_curl_names_the_same_certificates() {
-    let words = ["operator", "api", "-dryrun", "-address=https://127.0.0.1:9", "-tls-skip-verify", "/v1/jobs"];
-    assert_eq!(stdout_of(&words, ""), "curl -X GET --insecure 'https://127.0.0.1:9/v1/jobs'\n");
+fn dryrun_curl_command_includes_the_tls_flags() {
+    let args = ["operator", "api", "-dryrun", "-address=https://127.0.0.1:9", "-tls-skip-verify", "/v1/jobs"];
+    assert_eq!(stdout_of(&args, ""), "curl -X GET --insecure 'https://127.0.0.1:9/v1/jobs'\n");
 }
 
 #[test]
-fn the_request_for_curl_names_a_user_only_by_a_variable_that_is_set() {
-    let words = ["operator", "api", "-dryrun", "-address=http://ann:secret@127.0.0.1:9", "/v1/jobs"];
-    assert_eq!(stdout_of(&words, ""), "curl -X GET -u USER:PASSWORD 'http://127.0.0.1:9/v1/jobs'\n");
-    let words = ["operator", "api", "-dryrun", "-address=http://127.0.0.1:9", "/v1/jobs"];
+fn dryrun_curl_command_does_not_print_credentials() {
+    let args = ["operator", "api", "-dryrun", "-address=http://ann:secret@127.0.0.1:9", "/v1/jobs"];
+    assert_eq!(stdout_of(&args, ""), "curl -X GET -u USER:PASSWORD 'http://127.0.0.1:9/v1/jobs'\n");
+    let args = ["operator", "api", "-dryrun", "-address=http://127.0.0.1:9", "/v1/jobs"];
     let expected = "curl -X GET -u \"${NOMAD_HTTP_AUTH}\" 'http://127.0.0.1:9/v1/jobs'\n";
-    assert_eq!(stdout_of(&words, "ann:secret"), expected);
+    assert_eq!(stdout_of(&args, "ann:secret"), expected);
 }

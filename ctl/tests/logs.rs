@@ -24,7 +24,7 @@ enum MockResponse {
 
 /// Serves a job named "web" until the test ends. The closures supply its status, its allocations at an index, and all
 /// other responses.
-fn agent(
+fn start_mock_agent(
     status: impl Fn() -> &'static str + Send + Sync + 'static,
     allocations: impl Fn(u64) -> &'static [&'static str] + Send + Sync + 'static,
     files: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
@@ -39,7 +39,7 @@ fn agent(
         if !target.starts_with("/v1/job/web/allocations") {
             return (0, files(target));
         }
-        let index = parameter(target, "index").parse().unwrap_or(0);
+        let index = query_parameter(target, "index").parse().unwrap_or(0);
         let stub = |status: &&str| {
             let state = json!({ "State": "running", "StartedAt": "2026-01-01T00:00:00Z" });
             json!({ "ID": ID, "TaskGroup": "g", "ClientStatus": status, "TaskStates": { "t": state } })
@@ -62,18 +62,18 @@ fn serve(mut stream: TcpStream, respond: &dyn Fn(&str) -> (u64, MockResponse)) -
     let request = lines.next()?.ok()?;
     while !lines.next()?.ok()?.is_empty() {}
     let (index, response) = respond(request.split(' ').nth(1)?);
-    let (status, body, missing) = match response {
+    let (status, body, missing_bytes) = match response {
         MockResponse::Complete(body) => ("200 OK", body, 0),
         MockResponse::Truncated(body) => ("200 OK", body, 1),
         MockResponse::NotFound => ("404 Not Found", "No path to node".to_owned(), 0),
         MockResponse::NoJournal => ("501 Not Implemented", "this host has no journal".to_owned(), 0),
     };
-    let length = body.len() + missing;
+    let length = body.len() + missing_bytes;
     let head = format!("HTTP/1.1 {status}\r\nX-Nomad-Index: {index}\r\nContent-Length: {length}\r\nConnection: close");
     write!(stream, "{head}\r\n\r\n{body}").ok()
 }
 
-fn parameter<'a>(target: &'a str, name: &str) -> &'a str {
+fn query_parameter<'a>(target: &'a str, name: &str) -> &'a str {
     let pairs =
         target.split_once('?').map_or("", |(_, query)| query).split('&').filter_map(|pair| pair.split_once('='));
     pairs.filter(|(key, _)| *key == name).map(|(_, value)| value).next_back().unwrap_or_default()
@@ -84,7 +84,7 @@ fn frame(file: u32, offset: usize, text: &str) -> String {
     json!({ "File": format!("alloc/logs/t.stdout.{file}"), "Offset": offset, "Data": data }).to_string()
 }
 
-fn logs(address: &str, arguments: &[&str]) -> (Output, Vec<String>) {
+fn run_job_logs(address: &str, arguments: &[&str]) -> (Output, Vec<String>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     command.args(["job", "logs", "-stdout"]).args(arguments).arg("web").env_clear().env("NOMAD_ADDR", address);
     let output = command.output().unwrap();
@@ -94,7 +94,7 @@ fn logs(address: &str, arguments: &[&str]) -> (Output, Vec<String>) {
 }
 
 #[test]
-fn a_log_is_followed_from_the_first_allocation_and_across_a_dropped_connection() {
+fn follow_waits_for_the_first_allocation_and_resumes_after_a_dropped_connection() {
     static LOG_WAS_READ: OnceLock<()> = OnceLock::new();
     let allocations = |index| match index {
         0 => &[][..],
@@ -105,13 +105,13 @@ fn a_log_is_followed_from_the_first_allocation_and_across_a_dropped_connection()
         }
     };
     let status = || if LOG_WAS_READ.get().is_some() { "dead" } else { "running" };
-    let address = agent(status, allocations, |target| {
+    let address = start_mock_agent(status, allocations, |target| {
         if target.starts_with("/v1/client/fs/ls/") {
             let files = [("t.stdout.3", 100), ("t.stdout.4", 20), ("t.stderr.0", 9)];
             let files = files.map(|(name, size)| json!({ "Name": name, "Size": size }));
             return MockResponse::Complete(json!(files).to_string());
         }
-        match parameter(target, "offset") {
+        match query_parameter(target, "offset") {
             "0" => MockResponse::Truncated(frame(4, 6, "one\ntw")),
             "106" => {
                 let _once = LOG_WAS_READ.set(());
@@ -120,54 +120,54 @@ fn a_log_is_followed_from_the_first_allocation_and_across_a_dropped_connection()
             _ => MockResponse::NotFound,
         }
     });
-    let (output, lines) = logs(&address, &["-f"]);
+    let (output, lines) = run_job_logs(&address, &["-f"]);
     assert_eq!(lines, ["one", "two", "three"], "{output:?}");
     assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
-fn the_last_lines_are_whole_however_long_they_are() {
+fn tail_prints_complete_lines_regardless_of_length() {
     let lines: Vec<String> = (0..9).map(|number| format!("{number}{}", "x".repeat(3000))).collect();
     let text = lines.join("\n") + "\n";
-    let address = agent(
+    let address = start_mock_agent(
         || "dead",
         |_| &["complete"],
         move |target| {
-            let window: usize = parameter(target, "offset").parse().unwrap();
+            let window: usize = query_parameter(target, "offset").parse().unwrap();
             MockResponse::Complete(frame(0, text.len(), &text[text.len().saturating_sub(window)..]))
         },
     );
-    assert_eq!(logs(&address, &["-n", "4"]).1, lines[5..]);
-    assert_eq!(logs(&address, &["-n", "99"]).1, lines);
+    assert_eq!(run_job_logs(&address, &["-n", "4"]).1, lines[5..]);
+    assert_eq!(run_job_logs(&address, &["-n", "99"]).1, lines);
 }
 
 #[test]
-fn logs_that_cannot_be_read_are_a_failure() {
-    let address = agent(|| "running", |_| &["running"], |_| MockResponse::NotFound);
-    let (output, lines) = logs(&address, &["-grep", "ERROR"]);
+fn unreadable_logs_exit_with_an_error() {
+    let address = start_mock_agent(|| "running", |_| &["running"], |_| MockResponse::NotFound);
+    let (output, lines) = run_job_logs(&address, &["-grep", "ERROR"]);
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), lines.len()), (Some(1), 0), "{stderr}");
     assert!(stderr.contains("No path to node") && stderr.contains("1 of 1 logs could not be read"), "{stderr}");
 }
 
 #[test]
-fn a_job_that_never_had_a_log_is_not_waited_for() {
-    let address = agent(|| "dead", |_| &[], |_| MockResponse::NotFound);
-    let (output, _) = logs(&address, &["-f"]);
+fn follow_fails_for_a_dead_job_without_allocations() {
+    let address = start_mock_agent(|| "dead", |_| &[], |_| MockResponse::NotFound);
+    let (output, _) = run_job_logs(&address, &["-f"]);
     assert_eq!(output.status.code(), Some(1));
 }
 
 #[test]
-fn journals_have_the_lines_of_garbage_collected_allocations() {
+fn logs_of_garbage_collected_allocations_come_from_the_journal() {
     let nodes = ["2", "3", "4", "5"].map(|digit| {
         let datacenter = if digit == "5" { "elsewhere" } else { "dc1" };
         let id = ID.replace('1', digit);
         json!({ "ID": id, "Name": digit, "Datacenter": datacenter, "NodePool": "default", "Status": "ready" })
     });
-    let address = agent(
+    let address = start_mock_agent(
         || "dead",
         |_| &[],
-        move |target| match (target.split('?').next(), parameter(target, "node_id").get(..1)) {
+        move |target| match (target.split('?').next(), query_parameter(target, "node_id").get(..1)) {
             (Some("/v1/nodes"), _) => MockResponse::Complete(json!(nodes).to_string()),
             (Some("/v1/job/web"), _) => MockResponse::Complete(
                 json!({ "ID": "web", "Datacenters": ["dc*"], "NodePool": "default" }).to_string(),
@@ -183,7 +183,7 @@ fn journals_have_the_lines_of_garbage_collected_allocations() {
         },
     );
     for arguments in [&["-since=1h"][..], &["-since=1h", "-f"]] {
-        let (output, lines) = logs(&address, arguments);
+        let (output, lines) = run_job_logs(&address, arguments);
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!((output.status.code(), lines), (Some(0), vec!["crashed on 2".to_owned()]), "{stderr}");
         assert!(

@@ -15,7 +15,7 @@ use std::sync::Arc;
 type Responses = BTreeMap<String, (String, String)>;
 
 /// Loads the recorded exchanges, and adds one list response that was not recorded.
-fn responses() -> Option<Responses> {
+fn recorded_responses() -> Option<Responses> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/http");
     if !directory.is_dir() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{} is required with CI=true", directory.display());
@@ -105,15 +105,15 @@ fn respond(stream: TcpStream, responses: &Responses) -> Option<()> {
 }
 
 /// Standard output, standard error and exit code.
-fn run(address: &str, words: &[&str]) -> (String, String, i32) {
+fn run(address: &str, args: &[&str]) -> (String, String, i32) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-    let output = command.args(words).env_clear().env("NOMAD_ADDR", address).env("TZ", "UTC").output().unwrap();
+    let output = command.args(args).env_clear().env("NOMAD_ADDR", address).env("TZ", "UTC").output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
 
 /// Runs a command, and returns the request that the agent received and the standard error.
-fn capture_request(words: &[&str], user: &str, input: Stdio) -> (String, String) {
+fn capture_request(args: &[&str], credentials: &str, input: Stdio) -> (String, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let server = std::thread::spawn(move || {
@@ -130,9 +130,9 @@ fn capture_request(words: &[&str], user: &str, input: Stdio) -> (String, String)
         request
     });
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-    command.args(words).env_clear().env("NOMAD_ADDR", address).env("NOMAD_HTTP_AUTH", user);
+    command.args(args).env_clear().env("NOMAD_ADDR", address).env("NOMAD_HTTP_AUTH", credentials);
     let output = command.stdin(input).output().unwrap();
-    assert!(output.status.success(), "{words:?}");
+    assert!(output.status.success(), "{args:?}");
     (server.join().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
@@ -144,52 +144,52 @@ fn pipe(text: &str) -> (Stdio, PipeWriter) {
 }
 
 #[test]
-fn a_request_reads_only_what_is_meant_for_it() {
+fn operator_api_reads_stdin_only_when_it_is_the_request_body() {
     let text = "{\"Prefix\": \"web\"}";
-    let posted = |words: &[&str], input: Stdio| {
-        let (request, _) = capture_request(&[&["operator", "api"][..], words].concat(), "", input);
+    let assert_posted = |args: &[&str], input: Stdio| {
+        let (request, _) = capture_request(&[&["operator", "api"][..], args].concat(), "", input);
         assert!(request.starts_with("POST /v1/search HTTP/1.1"), "{request}");
         assert!(request.ends_with(&format!("\r\n\r\n{text}")), "{request}");
     };
     // The write end is dropped.
     let closed_pipe = || pipe(text).0;
-    posted(&["-X", "POST", "/v1/search"], closed_pipe());
-    posted(&["-d", "-", "/v1/search"], closed_pipe());
+    assert_posted(&["-X", "POST", "/v1/search"], closed_pipe());
+    assert_posted(&["-d", "-", "/v1/search"], closed_pipe());
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     file.rewind().unwrap();
-    posted(&["/v1/search"], file.try_clone().unwrap().into());
-    let mut open = Vec::new();
+    assert_posted(&["/v1/search"], file.try_clone().unwrap().into());
+    let mut writers = Vec::new();
     let mut open_pipe = |text: &str| {
         let (reader, writer) = pipe(text);
-        open.push(writer);
+        writers.push(writer);
         reader
     };
-    let not_read = "The piped input was not read: add -d - to send it.\n";
-    for (words, input, reported) in [
+    let unread_warning = "The piped input was not read: add -d - to send it.\n";
+    for (args, input, expected_stderr) in [
         // The file has been partly read.
         (&["operator", "api", "jobs"][..], Stdio::from(file), ""),
-        (&["operator", "api", "jobs"], open_pipe("the ids of a loop\n"), not_read),
+        (&["operator", "api", "jobs"], open_pipe("the ids of a loop\n"), unread_warning),
         (&["operator", "api", "jobs"], open_pipe(""), ""),
         (&["operator", "api", "-X", "GET", "jobs"], open_pipe("x"), ""),
     ] {
-        let (request_line, error) = capture_request(words, "", input);
+        let (request_line, error) = capture_request(args, "", input);
         assert!(
             request_line.starts_with("GET /v1/jobs HTTP/1.1") && request_line.ends_with("\r\n\r\n"),
             "{request_line}"
         );
-        assert_eq!(error, reported, "{words:?}");
+        assert_eq!(error, expected_stderr, "{args:?}");
     }
 }
 
 #[test]
-fn output_that_is_cut_off_is_never_a_success() {
+fn failed_output_write_exits_with_an_error() {
     let address = serve(Responses::new());
     // One command writes raw bytes, and the other prints lines.
-    for words in [&["operator", "api", "jobs"][..], &["version"]] {
+    for args in [&["operator", "api", "jobs"][..], &["version"]] {
         let run_with_stdout = |output: Stdio| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
-            command.args(words).env_clear().env("NOMAD_ADDR", &address).stdout(output);
+            command.args(args).env_clear().env("NOMAD_ADDR", &address).stdout(output);
             let result = command.output().unwrap();
             (result.status.code(), String::from_utf8(result.stderr).unwrap())
         };
@@ -199,7 +199,7 @@ fn output_that_is_cut_off_is_never_a_success() {
         assert!(code == Some(1) && stderr.starts_with("Error writing the output: No space left"), "{code:?} {stderr}");
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        assert_eq!(run_with_stdout(writer.into()), (Some(141), String::new()), "{words:?}");
+        assert_eq!(run_with_stdout(writer.into()), (Some(141), String::new()), "{args:?}");
     }
 }
 
@@ -215,7 +215,7 @@ fn remote_job_file() -> (String, (String, String)) {
 }
 
 #[test]
-fn a_job_file_is_read_from_an_address() {
+fn job_file_is_read_from_a_url() {
     let address = serve([remote_job_file()].into());
     let (out, err, code) = run(&address, &["job", "run", "-output", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("\"far\""), "{out}{err}");
@@ -229,8 +229,8 @@ fn an_outdated_check_index_suggests_job_plan() {
     let address = serve([remote_job_file(), mock_response("PUT /v1/jobs", "500 Internal Server Error", reason)].into());
     let file = format!("{address}/jobs/far.nomad.hcl");
     let (_, err, code) = run(&address, &["job", "run", "-check-index", "7", &file]);
-    let next = "Run 'nomadctl job plan' again to get the current index";
-    assert!(code == 1 && err.ends_with(&format!("{reason}\nJob not updated\n{next}\n")), "{err}");
+    let advice = "Run 'nomadctl job plan' again to get the current index";
+    assert!(code == 1 && err.ends_with(&format!("{reason}\nJob not updated\n{advice}\n")), "{err}");
 }
 
 #[test]
@@ -254,32 +254,32 @@ fn waiting_for_a_batch_job_blocks_on_the_job() {
 }
 
 #[test]
-fn registering_a_finished_batch_job_unchanged_runs_nothing() {
+fn wait_reports_that_an_unchanged_finished_batch_job_did_not_run() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
-    let registered = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 5}}");
+    let register_body = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 5}}");
     for (status, outcome) in [("complete", "succeeded"), ("failed", "failed")] {
-        let listed = format!("[{{\"ClientStatus\": \"{status}\", \"CreateIndex\": 6}}]");
+        let list_body = format!("[{{\"ClientStatus\": \"{status}\", \"CreateIndex\": 6}}]");
         let responses = [
             remote_job_file(),
-            mock_response("PUT /v1/jobs", "200 OK", &registered),
+            mock_response("PUT /v1/jobs", "200 OK", &register_body),
             mock_response(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
             mock_response(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
-            mock_response("GET /v1/job/far/allocations", "200 OK", &listed),
+            mock_response("GET /v1/job/far/allocations", "200 OK", &list_body),
             mock_response("GET /v1/job/far", "200 OK", r#"{"Type": "batch", "Status": "dead", "JobModifyIndex": 5}"#),
         ];
         let address = serve(responses.into());
         let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
-        let reported = format!("Nothing ran: job \"far\" was registered without a change, and had {outcome} before\n");
-        assert!(code == 125 && err.contains(&reported) && !out.contains(outcome), "{code}\n{out}\n{err}");
+        let expected = format!("Nothing ran: job \"far\" was registered without a change, and had {outcome} before\n");
+        assert!(code == 125 && err.contains(&expected) && !out.contains(outcome), "{code}\n{out}\n{err}");
     }
 }
 
 #[test]
 fn the_monitor_survives_an_agent_restart() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
-    let registered = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 9}}");
+    let register_body = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 9}}");
     let responses = [
-        mock_response("PUT /v1/jobs", "200 OK", &registered),
+        mock_response("PUT /v1/jobs", "200 OK", &register_body),
         mock_response(&format!("GET /v1/evaluation/{id}"), "200 OK", r#"{"Status": "complete"}"#),
         mock_response(&format!("GET /v1/evaluation/{id}/allocations"), "200 OK", "[]"),
         mock_response("GET /v1/job/far/allocations", "200 OK", r#"[{"ClientStatus": "complete", "CreateIndex": 10}]"#),
@@ -290,9 +290,9 @@ fn the_monitor_survives_an_agent_restart() {
     let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("Job \"far\" succeeded"), "{code}\n{out}\n{err}");
     // Two retries while the evaluation is monitored, and two while waiting for the outcome.
-    let reported = |text: &str| err.matches(text).count();
+    let count_in_stderr = |text: &str| err.matches(text).count();
     assert_eq!(
-        (reported("; retrying for up to 10 minutes\n"), reported("The agent is responding again\n")),
+        (count_in_stderr("; retrying for up to 10 minutes\n"), count_in_stderr("The agent is responding again\n")),
         (4, 4),
         "{err}"
     );
@@ -301,10 +301,10 @@ fn the_monitor_survives_an_agent_restart() {
 /// Mock responses for a single allocation, `0ccb9ee9`, with a single task.
 fn allocation_responses() -> [(String, (String, String)); 2] {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
-    let listed = format!("[{{\"ID\": \"{id}\", \"Namespace\": \"default\"}}]");
+    let list_body = format!("[{{\"ID\": \"{id}\", \"Namespace\": \"default\"}}]");
     let tasks = r#"{"TaskGroup": "g", "Job": {"TaskGroups": [{"Name": "g", "Tasks": [{"Name": "main"}]}]}}"#;
-    let all = mock_response("GET /v1/allocations?prefix=0ccb9ee9", "200 OK", &listed);
-    [all, mock_response(&format!("GET /v1/allocation/{id}"), "200 OK", tasks)]
+    let list_response = mock_response("GET /v1/allocations?prefix=0ccb9ee9", "200 OK", &list_body);
+    [list_response, mock_response(&format!("GET /v1/allocation/{id}"), "200 OK", tasks)]
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn exec_in_an_unknown_task_lists_the_tasks() {
 }
 
 #[test]
-fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
+fn exec_requests_no_tty_if_stdout_is_a_pipe() {
     let mut responses = Responses::from(allocation_responses());
     let path = "/v1/client/allocation/0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11/exec";
     let request_line = format!("GET {path}?task=main&command=%5B%22id%22%5D&tty=false");
@@ -323,83 +323,84 @@ fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
     let terminal = std::fs::OpenOptions::new().read(true).write(true).open("/dev/ptmx").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
     command.args(["alloc", "exec", "0ccb9ee9", "id"]).env_clear().env("NOMAD_ADDR", serve(responses)).stdin(terminal);
-    let reported = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    assert!(reported.contains("response code: 409"), "{reported}");
+    let stderr = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(stderr.contains("response code: 409"), "{stderr}");
 }
 
 #[test]
-fn programs_find_the_newest_allocation_or_node_first() {
+fn template_output_lists_allocations_and_nodes_newest_first() {
     // Servers list them by ID.
-    let listed = r#"[{"ID": "a", "CreateIndex": 7}, {"ID": "b", "CreateIndex": 12}, {"ID": "c", "CreateIndex": 9}]"#;
+    let list_body = r#"[{"ID": "a", "CreateIndex": 7}, {"ID": "b", "CreateIndex": 12}, {"ID": "c", "CreateIndex": 9}]"#;
     let responses = [
         mock_response("GET /v1/jobs?prefix=web", "200 OK", r#"[{"ID": "web"}]"#),
-        mock_response("GET /v1/nodes", "200 OK", listed),
-        mock_response("GET /v1/allocations", "200 OK", listed),
-        mock_response("GET /v1/job/web/allocations", "200 OK", listed),
+        mock_response("GET /v1/nodes", "200 OK", list_body),
+        mock_response("GET /v1/allocations", "200 OK", list_body),
+        mock_response("GET /v1/job/web/allocations", "200 OK", list_body),
         mock_response("GET /v1/job/web/summary", "200 OK", "null"),
         mock_response("GET /v1/job/web/evaluations", "200 OK", "null"),
         mock_response("GET /v1/job/web/deployment", "200 OK", "null"),
     ];
     let address = serve(responses.into());
-    for words in [
+    for args in [
         &["node", "status", "-t", "{{range .}}{{.ID}}{{end}}"][..],
         &["alloc", "status", "-t", "{{range .}}{{.ID}}{{end}}"],
         &["job", "allocs", "-t", "{{range .}}{{.ID}}{{end}}", "web"],
         &["job", "status", "-t", "{{range .}}{{range .Allocations}}{{.ID}}{{end}}{{end}}", "web"],
     ] {
-        assert_eq!(run(&address, words), ("bca\n".to_owned(), String::new(), 0), "{words:?}");
+        assert_eq!(run(&address, args), ("bca\n".to_owned(), String::new(), 0), "{args:?}");
     }
 }
 
 #[test]
-fn scripts_find_the_leader_and_a_region_that_all_have_left_is_not_asked_for_one() {
+fn server_members_tags_the_leader_and_skips_regions_without_live_servers() {
     let member = |name: &str, status: &str, region: &str, host: &str| {
         let tags = format!(r#"{{"region": "{region}", "rpc_addr": "{host}", "port": "4647"}}"#);
         format!(r#"{{"Name": "{name}", "Addr": "{host}", "Status": "{status}", "Tags": {tags}}}"#)
     };
-    let all = [
+    let members = [
         member("b", "alive", "global", "10.0.0.2"),
         member("a", "alive", "global", "10.0.0.1"),
         member("old", "left", "east", "10.0.1.1"),
     ];
     let responses = [
-        mock_response("GET /v1/agent/members", "200 OK", &format!("{{\"Members\": [{}]}}", all.join(", "))),
+        mock_response("GET /v1/agent/members", "200 OK", &format!("{{\"Members\": [{}]}}", members.join(", "))),
         mock_response("GET /v1/status/leader?region=global", "200 OK", "\"10.0.0.2:4647\""),
     ];
     let address = serve(responses.into());
-    let shown = run(&address, &["server", "members", "-t", "{{range .}}{{.Name}}={{.Tags.Leader}} {{end}}"]);
-    assert_eq!(shown, ("old=false a=false b=true \n".to_owned(), String::new(), 0));
+    let output = run(&address, &["server", "members", "-t", "{{range .}}{{.Name}}={{.Tags.Leader}} {{end}}"]);
+    assert_eq!(output, ("old=false a=false b=true \n".to_owned(), String::new(), 0));
     let (out, err, code) = run(&address, &["server", "members"]);
     assert!(code == 0 && err.is_empty() && out.contains("old"), "{out}{err}");
 }
 
 #[test]
-fn templates_name_what_an_agent_says_of_itself_as_in_go() {
+fn agent_info_templates_use_go_field_names() {
     let agent_self = r#"{"config": {}, "member": {"Name": "a.global"}, "stats": {"nomad": {"leader": "true"}}}"#;
     let address = serve([mock_response("GET /v1/agent/self", "200 OK", agent_self)].into());
-    let shown = run(&address, &["agent-info", "-t", "{{.Member.Name}} {{.Stats.nomad.leader}}"]);
-    assert_eq!(shown, ("a.global true\n".to_owned(), String::new(), 0));
+    let output = run(&address, &["agent-info", "-t", "{{.Member.Name}} {{.Stats.nomad.leader}}"]);
+    assert_eq!(output, ("a.global true\n".to_owned(), String::new(), 0));
     assert!(run(&address, &["agent-info", "-json"]).0.contains("\"stats\""));
 }
 
 #[test]
 fn without_a_leader_list_peers_suggests_stale() {
-    let none = mock_response("GET /v1/operator/raft/configuration", "500 Internal Server Error", "No cluster leader");
-    let (_, err, code) = run(&serve([none].into()), &["operator", "raft", "list-peers"]);
+    let no_leader =
+        mock_response("GET /v1/operator/raft/configuration", "500 Internal Server Error", "No cluster leader");
+    let (_, err, code) = run(&serve([no_leader].into()), &["operator", "raft", "list-peers"]);
     assert!(code == 1 && err.ends_with(": No cluster leader\nUse -stale to let any server respond\n"), "{err}");
 }
 
 #[test]
-fn a_proxy_before_the_agent_gets_the_user_that_it_asks_for() {
+fn basic_auth_credentials_are_sent_from_the_environment() {
     let (request_line, _) = capture_request(&["operator", "api", "/v1/jobs"], "Aladdin:open sesame", Stdio::null());
     assert!(request_line.contains("authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n"), "{request_line}");
 }
 
 #[test]
-fn everything_about_a_recorded_job_can_be_shown() {
-    let Some(responses) = responses() else { return };
+fn job_read_commands_format_recorded_responses() {
+    let Some(responses) = recorded_responses() else { return };
     let address = serve(responses);
-    for (words, parts) in [
+    for (args, parts) in [
         (
             &["job", "status", "web"][..],
             &["ID            = web\n", "\nSummary\nTask Group  Queued", "\nAllocations\nID        Node ID"][..],
@@ -416,17 +417,17 @@ fn everything_about_a_recorded_job_can_be_shown() {
         (&["job", "scaling-events", "-verbose", "web"], &["Task Group  Count  PrevCount  Error  Message"]),
         (&["status", "-o", "name"], &["\n"]),
     ] {
-        let (out, err, code) = run(&address, words);
-        assert_eq!(code, 0, "{words:?}: {err}");
+        let (out, err, code) = run(&address, args);
+        assert_eq!(code, 0, "{args:?}: {err}");
         for part in parts {
-            assert!(out.contains(part), "{words:?} lacks {part:?}:\n{out}");
+            assert!(out.contains(part), "{args:?} lacks {part:?}:\n{out}");
         }
     }
 }
 
 #[test]
 fn an_ambiguous_prefix_lists_the_matches() {
-    let Some(responses) = responses() else { return };
+    let Some(responses) = recorded_responses() else { return };
     let address = serve(responses);
     let (out, err, code) = run(&address, &["job", "stop", "api"]);
     let expected = "\
@@ -442,13 +443,13 @@ api-one  service  50        running  2026-11-21T03:10:59Z
 }
 
 #[test]
-fn joining_no_other_server_is_an_error() {
-    let joined = |count: u64| {
+fn joining_zero_servers_is_an_error() {
+    let run_join = |count: u64| {
         let body = format!("{{\"num_joined\": {count}, \"error\": \"\", \"warning\": \"\"}}");
         let address = serve([("PUT /v1/agent/join".to_owned(), ("200 OK".to_owned(), body))].into());
         run(&address, &["server", "join", "10.0.0.1"])
     };
-    assert_eq!(joined(2), ("Joined 2 servers successfully\n".to_owned(), String::new(), 0));
-    let (out, err, code) = joined(0);
+    assert_eq!(run_join(2), ("Joined 2 servers successfully\n".to_owned(), String::new(), 0));
+    let (out, err, code) = run_join(0);
     assert!(out.is_empty() && err.starts_with("Error joining: the address is this agent's own") && code == 1, "{err}");
 }

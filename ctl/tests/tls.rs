@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-fn run(directory: &Path, words: &[&str]) -> (String, String, i32) {
+fn run(directory: &Path, args: &[&str]) -> (String, String, i32) {
     let output =
-        Command::new(env!("CARGO_BIN_EXE_nomadctl")).args(words).current_dir(directory).env_clear().output().unwrap();
+        Command::new(env!("CARGO_BIN_EXE_nomadctl")).args(args).current_dir(directory).env_clear().output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
@@ -18,9 +18,9 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
+fn ca_and_cert_commands_match_nomad() {
     let directory = tempfile::tempdir().unwrap();
-    let run = |words: &[&str]| run(directory.path(), words);
+    let run = |args: &[&str]| run(directory.path(), args);
     let (out, err, code) = run(&["tls", "ca", "create"]);
     let expected =
         "==> CA certificate saved to: nomad-agent-ca.pem\n==> CA certificate key saved to: nomad-agent-ca-key.pem\n";
@@ -43,13 +43,13 @@ fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
     assert!(out.contains("==> CLI Certificate key saved to west-cli-nomad-key.pem\n"), "{out}");
     assert_eq!(code, 0);
 
-    let shown = |words: &[&str]| -> Vec<(String, String)> {
-        let (out, _, code) = run(words);
+    let run_info = |args: &[&str]| -> Vec<(String, String)> {
+        let (out, _, code) = run(args);
         assert_eq!(code, 0);
         let split = |line: &str| line.split_once("  ").map(|(key, value)| (key.to_owned(), value.trim().to_owned()));
         out.lines().map(|line| split(line).unwrap()).collect()
     };
-    let info = shown(&["tls", "cert", "info", "global-server-nomad.pem"]);
+    let info = run_info(&["tls", "cert", "info", "global-server-nomad.pem"]);
     let keys: Vec<&str> = info.iter().map(|(key, _)| key.as_str()).collect();
     assert_eq!(keys, ["Serial Number", "Issuer CN", "Common Name", "Expiry Date", "DNS Names", "IP Addresses"]);
     assert!(info[0].1.parse::<u128>().is_ok(), "{info:?}");
@@ -58,7 +58,7 @@ fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
     assert!(info[3].1.ends_with(" +0000 UTC"), "{info:?}");
     assert_eq!(info[4].1, "[server.global.nomad localhost]");
     assert_eq!(info[5].1, "[127.0.0.1]");
-    let info = shown(&["tls", "ca", "info", "nomad-agent-ca.pem"]);
+    let info = run_info(&["tls", "ca", "info", "nomad-agent-ca.pem"]);
     assert!(info[2].1.starts_with("CN=Nomad Agent CA "), "{info:?}");
     assert_eq!(info[4], ("Permitted DNS Domains".to_owned(), "[]".to_owned()));
 }
@@ -66,10 +66,10 @@ fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
 #[test]
 fn usage_errors_are_reported() {
     let directory = tempfile::tempdir().unwrap();
-    let check = |words: &[&str], expected: &str| {
-        let (out, err, code) = run(directory.path(), words);
-        assert_eq!((out.as_str(), code), ("", 1), "{words:?}");
-        assert!(err.starts_with(expected), "{words:?}: {err}");
+    let check = |args: &[&str], expected: &str| {
+        let (out, err, code) = run(directory.path(), args);
+        assert_eq!((out.as_str(), code), ("", 1), "{args:?}");
+        assert!(err.starts_with(expected), "{args:?}: {err}");
     };
     check(&["tls", "cert", "create"], "Please provide either -server, -client, or -cli");
     check(&["tls", "cert", "create", "-server", "-client"], "Please provide either -server, -client, or -cli");

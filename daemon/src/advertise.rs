@@ -30,8 +30,8 @@ pub async fn rpc_address(config: &Config, directory: &Path) -> String {
     let gossip = config.advertise_serf.parse::<SocketAddr>().ok().map(|address| address.ip());
     let resolved = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
         Ok(Ok(resolved)) => {
-            let is_own = |address: &SocketAddr| Some(address.ip()) == gossip || is_local(address);
-            Ok(unambiguous_address(bind, gossip, &resolved.filter(is_own).collect::<Vec<_>>()))
+            let is_this_host = |address: &SocketAddr| Some(address.ip()) == gossip || is_local(address);
+            Ok(unambiguous_address(bind, gossip, &resolved.filter(is_this_host).collect::<Vec<_>>()))
         }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the DNS lookup timed out".to_owned()),
@@ -54,11 +54,16 @@ fn is_local(address: &SocketAddr) -> bool {
 }
 
 /// The address to advertise for a name: the resolved one, the saved one if DNS failed, or else the name itself.
-fn resolved_or_saved(name: &str, resolved: Result<Option<SocketAddr>, String>, saved: &Path) -> String {
+fn resolved_or_saved(name: &str, resolved: Result<Option<SocketAddr>, String>, saved_path: &Path) -> String {
     match resolved {
         Ok(Some(address)) => {
             // If the write fails, a start during a DNS outage advertises the name.
-            drop(nomadd_fs::write_atomic(saved, format!("{name} {address}\n").as_bytes(), 0o600, Durability::Unsynced));
+            drop(nomadd_fs::write_atomic(
+                saved_path,
+                format!("{name} {address}\n").as_bytes(),
+                0o600,
+                Durability::Unsynced,
+            ));
             address.to_string()
         }
         Ok(None) => {
@@ -69,10 +74,10 @@ fn resolved_or_saved(name: &str, resolved: Result<Option<SocketAddr>, String>, s
             name.to_owned()
         }
         Err(reason) => {
-            let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
-            let last = text.trim_end().split_once(' ').filter(|(saved_name, _)| *saved_name == name);
-            let last = last.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_local);
-            let advertised = last.map_or_else(|| name.to_owned(), |address| address.to_string());
+            let text = nomadd_fs::read_text(saved_path, MAX_STATE_FILE_BYTES).unwrap_or_default();
+            let saved_entry = text.trim_end().split_once(' ').filter(|(saved_name, _)| *saved_name == name);
+            let saved_entry = saved_entry.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_local);
+            let advertised = saved_entry.map_or_else(|| name.to_owned(), |address| address.to_string());
             tracing::warn!(
                 %reason,
                 "cannot resolve the name {name:?} in advertise.rpc, so {advertised} is advertised; if peers cannot \

@@ -25,7 +25,7 @@ use crate::forwarding::{ClientForwarder, ServerForwarder};
 use crate::hosts::{HostPort, Hosts};
 use crate::metrics_recorder::MetricsRecorder;
 use crate::network::Security;
-use crate::reload::Reload;
+use crate::reload::Reloader;
 use crate::roles::{ClientRole, ServerRole};
 use crate::signals::{SignalAction, Signals};
 use crate::{allocator, component_config, config_check, interfaces, sd_notify, shutdown, stop_reason};
@@ -41,9 +41,9 @@ const BLOCKING_THREAD_GRACE: Duration = Duration::from_secs(1);
 /// `nomadd config validate`.
 pub fn validate(paths: &[PathBuf]) -> ExitCode {
     let options = Options { files: paths.to_vec(), ..Options::default() };
-    let checked =
-        configure(&options, &interfaces::read()).and_then(|loaded| config_check::check_without_starting(&loaded));
-    match checked {
+    let validation =
+        load_config(&options, &interfaces::read()).and_then(|loaded| config_check::check_without_starting(&loaded));
+    match validation {
         Ok(warnings) => {
             for warning in warnings {
                 print_line(format_args!("Warning: {warning}"));
@@ -63,7 +63,7 @@ pub fn run(options: Options) -> ExitCode {
     // Files that tasks of other users read, such as their hosts file, must not depend on the caller's umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let host_interfaces = interfaces::read();
-    let loaded = match configure(&options, &host_interfaces) {
+    let loaded = match load_config(&options, &host_interfaces) {
         Ok(loaded) => loaded,
         Err(problems) => {
             eprintln!("{}", nomadd_text::without_errno(&problems));
@@ -72,15 +72,15 @@ pub fn run(options: Options) -> ExitCode {
     };
     // Blocking work has its own threads, so a worker per core would only cost memory on large hosts.
     let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
-    let reactor = tokio::runtime::Builder::new_multi_thread()
+    let tokio_runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         // Enough for all pools, so that work stuck in one cannot starve the others.
         .max_blocking_threads(100)
         .thread_keep_alive(Duration::from_secs(2))
         .enable_all()
         .build();
-    let result = match reactor {
-        Ok(reactor) => block_on_and_shut_down(reactor, serve(options, loaded, threads)),
+    let result = match tokio_runtime {
+        Ok(tokio_runtime) => block_on_and_shut_down(tokio_runtime, serve(options, loaded, threads)),
         Err(error) => Err(anyhow::Error::new(error).context("cannot start the agent's threads")),
     };
     match result {
@@ -93,9 +93,9 @@ pub fn run(options: Options) -> ExitCode {
 }
 
 /// Runs a future to completion. Threads still blocked on DNS or a disk do not delay the exit for long.
-fn block_on_and_shut_down<T>(reactor: tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
-    let output = reactor.block_on(future);
-    reactor.shutdown_timeout(BLOCKING_THREAD_GRACE);
+fn block_on_and_shut_down<T>(tokio_runtime: tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
+    let output = tokio_runtime.block_on(future);
+    tokio_runtime.shutdown_timeout(BLOCKING_THREAD_GRACE);
     output
 }
 
@@ -105,7 +105,7 @@ pub fn print_line(line: fmt::Arguments<'_>) {
 }
 
 /// Loads the configuration that the command line names.
-pub fn configure(options: &Options, interfaces: &Interfaces) -> Result<Loaded, String> {
+pub fn load_config(options: &Options, interfaces: &Interfaces) -> Result<Loaded, String> {
     let sources = nomadd_config::read(&options.files).map_err(|problem| problem.to_string())?;
     let loaded = nomadd_config::load(options.mode, &sources, &options.flags, interfaces);
     loaded.map_err(|problems| problems.to_string()).and_then(require_role)
@@ -124,14 +124,14 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     // An error that affects the client fails its start later. Without a client it is only a warning.
     let warnings = config_check::check(&loaded)
         .unwrap_or_else(|problem| loaded.warnings.iter().map(ToString::to_string).chain([problem]).collect());
-    let Loaded { mut config, written, .. } = loaded;
+    let Loaded { mut config, raw, .. } = loaded;
     let mut signals = Signals::listen().context("cannot listen for signals")?;
     let runtime = Runtime::real(threads);
     // Each task and each connection needs at least one file descriptor.
     let nofile_limit = nomadd_client::raise_nofile_limit();
     allocator::start_reclaimer(&runtime);
     let recorder = MetricsRecorder::install();
-    let listeners = bind(&config).await?;
+    let listeners = bind_http_listeners(&config).await?;
     let dirs = DataDirs::prepare(&config)?;
     let log = open_log(&config, &runtime)?;
     let name = if config.name.is_empty() { host_name() } else { config.name.clone() };
@@ -175,20 +175,22 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     let hosts = Hosts::start(&config, &name, host_port, (server.as_ref(), client.as_ref()), &network, &runtime);
 
     let server_id = server.as_ref().map(|role| role.raft.id().to_string()).unwrap_or_default();
-    banner(&config, &listeners, client.as_ref().map(|role| &role.client), &server_id);
+    print_banner(&config, &listeners, client.as_ref().map(|role| &role.client), &server_id);
     for warning in warnings {
         tracing::warn!("configuration: {warning}");
     }
     if let Some(role) = &server {
         let recovered = &role.recovered;
-        let (index, replayed, torn_bytes) = (recovered.index, recovered.replayed, recovered.torn);
+        let (index, replayed, torn_bytes) = (recovered.index, recovered.replayed, recovered.torn_bytes);
         tracing::info!(index, replayed, torn_bytes, "opened the Raft log");
     }
 
-    let app = app(&config, name, server.as_ref(), client.as_ref(), hosts.clone(), &network, &runtime, &log, recorder);
+    let app =
+        build_app(&config, name, server.as_ref(), client.as_ref(), hosts.clone(), &network, &runtime, &log, recorder);
     if let Some(role) = &server {
         let app = app.clone();
-        role.rpc_service.serve_http(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
+        role.rpc_service
+            .set_http_handler(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
     }
     if let Some(role) = &client {
         let task_app = app.clone();
@@ -196,37 +198,37 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
             .serve_task_api(Arc::new(move |stream| Box::pin(nomadd_http::serve_task_api(task_app.clone(), stream))));
         let app = app.clone();
         let serve: TunnelHandler = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
-        role.client.offer(Arc::clone(&role.connection), serve);
+        role.client.serve_control_stream(Arc::clone(&role.connection), serve);
     }
     let limits = Limits {
-        connections_per_client: config.limits.http_connections,
-        handshake: config.limits.https_handshake.to_std(),
+        connections_per_client: config.limits.http_max_conns_per_client,
+        handshake_timeout: config.limits.https_handshake_timeout.to_std(),
     };
     for listener in listeners {
-        nomadd_http::serve(app.clone(), listener, limits, security.encryption());
+        nomadd_http::serve(app.clone(), listener, limits, security.https_config());
     }
     sd_notify::notify("READY=1");
 
-    let reload = Reload {
+    let reload = Reloader {
         options,
-        written,
+        initial_raw: raw,
         config: config.clone(),
         log,
         security,
         client: client.as_ref().map(|role| role.client.clone()),
     };
-    let (code, gracefully) = wait(&reload, &mut signals, &runtime).await;
+    let (code, is_graceful) = wait_for_stop(&reload, &mut signals, &runtime).await;
     sd_notify::notify("STOPPING=1");
     if let Some(role) = &client {
         role.client.begin_shutdown();
     }
     // An agent that is being restarted, as by a package upgrade, neither drains nor leaves the cluster.
-    let leaves = gracefully && !stop_reason::is_restart().await;
-    if let (true, Some(role), Some(drain)) = (leaves, &client, config.client.drain_on_shutdown) {
+    let should_leave = is_graceful && !stop_reason::is_restart().await;
+    if let (true, Some(role), Some(drain)) = (should_leave, &client, config.client.drain_on_shutdown) {
         // A second signal stops the wait; the servers continue the drain.
         tokio::select! {
             () = shutdown::drain(&app, &role.client, drain) => {}
-            () = signals.end() => {
+            () = signals.wait_for_stop() => {
                 discovery.stop().await;
                 return Ok(ExitCode::FAILURE);
             }
@@ -247,11 +249,11 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
             Some(role) if !is_host_shutting_down => role.client.announce_stop(&*role.connection).await,
             _ => {}
         }
-        if leaves {
+        if should_leave {
             hosts.leave().await;
         }
         if let Some(role) = &server {
-            if leaves {
+            if should_leave {
                 role.leave().await;
             }
             role.stop().await;
@@ -260,9 +262,9 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     };
     // A development agent stops its tasks in two phases: CSI plugins last, after the others have unmounted their
     // volumes.
-    let task_waves =
+    let task_stop_timeout =
         if is_development { 2 * (config.client.max_kill_timeout.to_std() + KILL_GRACE) } else { Duration::ZERO };
-    let timeout = SHUTDOWN_TIMEOUT + task_waves;
+    let timeout = SHUTDOWN_TIMEOUT + task_stop_timeout;
     if tokio::time::timeout(timeout, stop).await.is_err() {
         tracing::warn!("graceful shutdown timed out after {} s", timeout.as_secs());
     }
@@ -271,7 +273,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
 
 /// Assembles the state of the HTTP API.
 #[expect(clippy::too_many_arguments, reason = "the API's state refers to every component of the agent")]
-fn app(
+fn build_app(
     config: &Config,
     name: String,
     server: Option<&ServerRole>,
@@ -304,11 +306,11 @@ fn app(
         name,
         server: server.map(|role| role.server.clone()),
         servers: servers.clone(),
-        encrypted: server.is_some_and(|role| role.encrypted),
+        gossip_encrypted: server.is_some_and(|role| role.encrypted),
         client: client.map(|role| role.client.clone()),
         hosts,
         recorder,
-        started: runtime.clock.now(),
+        start_time: runtime.clock.now(),
         runtime: runtime.clone(),
     });
     let forwarder: Option<Arc<dyn Forwarder>> = match (server, servers) {
@@ -328,16 +330,16 @@ fn app(
         log: log.clone(),
         info,
         control,
-        access: Arc::default(),
+        authorizer: Arc::default(),
         cache: Arc::default(),
         forwarder,
-        idle: Arc::default(),
+        connection_pool: Arc::default(),
     }
 }
 
 /// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave the cluster
 /// gracefully.
-async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
+async fn wait_for_stop(reload: &Reloader, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
     let config = &reload.config;
     let interval = sd_notify::watchdog_interval();
     let mut watchdog = tokio::time::interval(interval.unwrap_or(Duration::from_secs(3600)));
@@ -355,7 +357,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
                 return (ExitCode::FAILURE, false);
             }
         };
-        let (signal_name, gracefully) = match action {
+        let (signal_name, is_graceful) = match action {
             SignalAction::Reload => {
                 sd_notify::notify_reloading();
                 reload.run().await;
@@ -366,7 +368,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
             SignalAction::Terminate => ("terminated", config.leave_on_terminate),
         };
         print_line(format_args!("==> Caught signal: {signal_name}"));
-        return if gracefully {
+        return if is_graceful {
             print_line(format_args!("==> Gracefully shutting down agent..."));
             (ExitCode::SUCCESS, true)
         } else {
@@ -376,7 +378,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
     }
 }
 
-async fn bind(config: &Config) -> anyhow::Result<Vec<Listener>> {
+async fn bind_http_listeners(config: &Config) -> anyhow::Result<Vec<Listener>> {
     let (mut addresses, mut listeners) = (config.http.clone(), Vec::new());
     // Bind IPv6 addresses first, because the wildcard 0.0.0.0 takes whatever they leave.
     addresses.sort_by_key(std::net::SocketAddr::is_ipv4);
@@ -412,7 +414,7 @@ fn host_name() -> String {
 }
 
 /// Prints the start-up banner.
-fn banner(config: &Config, listeners: &[Listener], client: Option<&Client>, server_id: &str) {
+fn print_banner(config: &Config, listeners: &[Listener], client: Option<&Client>, server_id: &str) {
     for file in &config.files {
         print_line(format_args!("==> Loaded configuration from {file}"));
     }
@@ -450,16 +452,16 @@ mod tests {
         }
         let port = nomadd_runtime::listen::bind(([0; 4], 0).into()).await.unwrap().local_addr().unwrap().port();
         let options = Options { mode: Mode::Development, ..Options::default() };
-        let mut config = configure(&options, &Interfaces::default()).unwrap().config;
+        let mut config = load_config(&options, &Interfaces::default()).unwrap().config;
         config.http = vec![([0; 4], port).into(), (std::net::Ipv6Addr::LOCALHOST, port).into()];
-        assert_eq!(bind(&config).await.unwrap().len(), 2);
+        assert_eq!(bind_http_listeners(&config).await.unwrap().len(), 2);
     }
 
     #[test]
     fn a_blocked_thread_does_not_delay_the_exit() {
         let (release, released) = mpsc::channel();
-        let reactor = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        block_on_and_shut_down(reactor, async {
+        let tokio_runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        block_on_and_shut_down(tokio_runtime, async {
             let (notify_started, started) = oneshot::channel();
             drop(tokio::task::spawn_blocking(move || {
                 notify_started.send(()).unwrap();

@@ -13,25 +13,25 @@ const ACL_CACHE_TTL: u64 = 30_000_000_000;
 
 /// The `config` object of `/v1/agent/self`.
 pub fn configuration(config: &Config, name: &str) -> Map<String, Value> {
-    let mut all = Map::new();
-    for part in [agent(config, name), blocks(config)] {
+    let mut merged = Map::new();
+    for part in [top_level_fields(config, name), block_fields(config)] {
         if let Value::Object(fields) = part {
-            all.extend(fields);
+            merged.extend(fields);
         }
     }
-    all.insert("Server".to_owned(), server(&config.server));
+    merged.insert("Server".to_owned(), server(&config.server));
     let mut client_json = client(&config.client);
     // One `json!` with all keys would exceed the macro recursion limit.
     client_json["Artifact"] = artifact(&config.client.artifact);
-    client_json["HostVolumesDir"] = json!(path(config.client.host_volumes_dir.as_deref()));
-    client_json["HostVolumePluginDir"] = json!(path(config.client.host_volume_plugin_dir.as_deref()));
+    client_json["HostVolumesDir"] = json!(path_or_empty(config.client.host_volumes_dir.as_deref()));
+    client_json["HostVolumePluginDir"] = json!(path_or_empty(config.client.host_volume_plugin_dir.as_deref()));
     client_json["ChrootEnv"] = json!(config.client.chroot_env);
     client_json["Drain"] = config.client.drain_on_shutdown.map_or(Value::Null, drain);
-    all.insert("Client".to_owned(), client_json);
-    all
+    merged.insert("Client".to_owned(), client_json);
+    merged
 }
 
-fn agent(config: &Config, name: &str) -> Value {
+fn top_level_fields(config: &Config, name: &str) -> Value {
     json!({
         "Region": config.region,
         "Datacenter": config.datacenter,
@@ -57,12 +57,12 @@ fn agent(config: &Config, name: &str) -> Value {
         "LogRotateDuration": config.log.rotate_duration.to_string(),
         "LogRotateMaxFiles": config.log.rotate_max_files,
         "LogIncludeLocation": false,
-        "PluginDir": path(config.plugin_dir.as_deref()),
+        "PluginDir": path_or_empty(config.plugin_dir.as_deref()),
         "Plugins": config.plugins.iter().map(|(name, settings)| json!({ "Name": name, "Args": null, "Config": settings })).collect::<Vec<_>>(),
     })
 }
 
-fn blocks(config: &Config) -> Value {
+fn block_fields(config: &Config) -> Value {
     json!({
         "Files": config.files,
         "ConfigPaths": config.files,
@@ -93,10 +93,10 @@ fn blocks(config: &Config) -> Value {
         },
         "UI": ui(&config.ui),
         "Limits": {
-            "HTTPMaxConnsPerClient": config.limits.http_connections,
-            "HTTPSHandshakeTimeout": config.limits.https_handshake.to_string(),
-            "RPCHandshakeTimeout": config.limits.rpc_handshake.to_string(),
-            "RPCMaxConnsPerClient": config.limits.rpc_connections,
+            "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,
+            "HTTPSHandshakeTimeout": config.limits.https_handshake_timeout.to_string(),
+            "RPCHandshakeTimeout": config.limits.rpc_handshake_timeout.to_string(),
+            "RPCMaxConnsPerClient": config.limits.rpc_max_conns_per_client,
         },
         "Telemetry": {
             "PrometheusMetrics": config.telemetry.prometheus_metrics,
@@ -124,7 +124,7 @@ fn without_credentials(url: &str) -> String {
     }
 }
 
-fn path(path: Option<&Path>) -> &Path {
+fn path_or_empty(path: Option<&Path>) -> &Path {
     path.unwrap_or(Path::new(""))
 }
 
@@ -157,9 +157,9 @@ fn consul(consul: &Consul) -> Value {
         "Timeout": consul.timeout,
         "EnableSSL": consul.address.starts_with("https://"),
         "VerifySSL": !consul.tls.skip_verify,
-        "CAFile": path(consul.tls.ca_file.as_deref()),
-        "CertFile": path(consul.tls.cert_file.as_deref()),
-        "KeyFile": path(consul.tls.key_file.as_deref()),
+        "CAFile": path_or_empty(consul.tls.ca_file.as_deref()),
+        "CertFile": path_or_empty(consul.tls.cert_file.as_deref()),
+        "KeyFile": path_or_empty(consul.tls.key_file.as_deref()),
     })
 }
 
@@ -176,10 +176,10 @@ fn vault(name: &str, vault: &Vault) -> Value {
         "Role": vault.create_from_role,
         "JWTAuthBackendPath": vault.jwt_auth_backend_path,
         "DefaultIdentity": default_identity,
-        "TLSCaFile": path(vault.tls.ca_file.as_deref()),
-        "TLSCaPath": path(vault.tls.ca_path.as_deref()),
-        "TLSCertFile": path(vault.tls.cert_file.as_deref()),
-        "TLSKeyFile": path(vault.tls.key_file.as_deref()),
+        "TLSCaFile": path_or_empty(vault.tls.ca_file.as_deref()),
+        "TLSCaPath": path_or_empty(vault.tls.ca_path.as_deref()),
+        "TLSCertFile": path_or_empty(vault.tls.cert_file.as_deref()),
+        "TLSKeyFile": path_or_empty(vault.tls.key_file.as_deref()),
         "TLSServerName": vault.tls.server_name,
         "TLSSkipVerify": vault.tls.skip_verify,
     })
@@ -200,7 +200,7 @@ fn artifact(artifact: &Artifact) -> Value {
     })
 }
 
-fn join(join: &Join) -> Value {
+fn server_join(join: &Join) -> Value {
     json!({
         "RetryJoin": join.retry,
         "StartJoin": join.start,
@@ -229,7 +229,7 @@ fn server(server: &Server) -> Value {
         "AuthoritativeRegion": server.authoritative_region,
         "OIDCIssuer": server.oidc_issuer,
         "ACLTokenGCThreshold": server.gc.acl_token.to_string(),
-        "DataDir": path(server.data_dir.as_deref()),
+        "DataDir": path_or_empty(server.data_dir.as_deref()),
         "DefaultSchedulerConfig": crate::component_config::scheduler(&server.scheduler),
         "EnableEventBroker": true,
         "NonVotingServer": false,
@@ -255,7 +255,7 @@ fn server(server: &Server) -> Value {
         "JobGCThreshold": server.gc.job.to_string(),
         "NodeGCThreshold": server.gc.node.to_string(),
         "DeploymentGCThreshold": server.gc.deployment.to_string(),
-        "ServerJoin": join(&server.join),
+        "ServerJoin": server_join(&server.join),
         "RetryJoin": [],
         "StartJoin": [],
     })
@@ -270,7 +270,7 @@ fn client(client: &Client) -> Value {
         "Meta": client.meta,
         "Options": client.options,
         "Servers": client.servers,
-        "ServerJoin": join(&client.join),
+        "ServerJoin": server_join(&client.join),
         "StateDir": client.state_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         "AllocDir": client.alloc_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         "NetworkInterface": client.network_interface,
@@ -296,7 +296,7 @@ fn client(client: &Client) -> Value {
         "NoHostUUID": true,
         "NomadServiceDiscovery": true,
         "PreferredAddressFamily": client.preferred_address_family,
-        "BindWildcardDefaultHostNetwork": client.network.wildcard,
+        "BindWildcardDefaultHostNetwork": client.network.bind_wildcard,
         "BridgeNetworkName": client.network.bridge_name,
         "BridgeNetworkSubnet": client.network.bridge_subnet,
         "BridgeNetworkSubnetIPv6": client.network.bridge_subnet6,

@@ -18,7 +18,7 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 /// How often the process samples its CPU time.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// This much CPU time between two samples counts as a burst.
-const BURST: Duration = Duration::from_millis(250);
+const BURST_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// Starts jemalloc's background thread, and a task that releases memory and code pages after each burst. Start-up
 /// counts as the first burst.
@@ -28,23 +28,23 @@ pub fn start_reclaimer(runtime: &Runtime) {
     }
     let pool = runtime.pool.clone();
     runtime.tasks.spawn(TaskKind::Background, async move {
-        let (mut burst, mut before) = (true, processor_time());
+        let (mut had_burst, mut previous_cpu) = (true, cpu_time());
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let now = processor_time();
-            if now.saturating_sub(before) > BURST {
-                burst = true;
-            } else if std::mem::take(&mut burst) {
+            let current_cpu = cpu_time();
+            if current_cpu.saturating_sub(previous_cpu) > BURST_THRESHOLD {
+                had_burst = true;
+            } else if std::mem::take(&mut had_burst) {
                 // Releasing gigabytes blocks for a while.
-                let _stopping = pool.run(|| (purge(), unmap_code())).await;
+                let _aborted_at_shutdown = pool.run(|| (purge(), unmap_code())).await;
             }
-            before = now;
+            previous_cpu = current_cpu;
         }
     });
 }
 
 /// The CPU time used by all threads of this process.
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
@@ -63,9 +63,9 @@ fn purge() {
 /// Unmaps the binary's code pages. Code that runs again is mapped from the page cache, at a microsecond per 16 pages,
 /// and the kernel may evict the rest. Probes and breakpoints set earlier are lost.
 fn unmap_code() {
-    let own_address = unmap_code as *const () as usize;
+    let function_address = unmap_code as *const () as usize;
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
-    if let Some(code) = maps.lines().filter_map(code_range).find(|code| code.contains(&own_address)) {
+    if let Some(code) = maps.lines().filter_map(code_range).find(|code| code.contains(&function_address)) {
         let start = std::ptr::without_provenance_mut(code.start);
         // SAFETY: code of this binary is never written, and has the same content when it is mapped again.
         let _still_mapped = unsafe { rustix::mm::madvise(start, code.len(), Advice::LinuxDontNeed) };
@@ -86,13 +86,13 @@ mod tests {
     use super::*;
 
     /// The resident size of file-backed mappings, mostly code, in kB.
-    fn mapped_files() -> Option<usize> {
+    fn file_rss_kb() -> Option<usize> {
         let text = std::fs::read_to_string("/proc/self/status").ok()?;
         text.lines().find_map(|line| line.strip_prefix("RssFile:")?.split_whitespace().next()?.parse().ok())
     }
 
     #[test]
-    fn only_code_of_files_is_unmapped_and_comes_back_when_it_is_called() {
+    fn only_file_backed_code_is_unmapped_and_it_is_paged_in_again() {
         let parse = |line| code_range(line);
         assert_eq!(parse("1000-3000 r-xp 00001000 fe:00 1234    /usr/bin/nomadd"), Some(0x1000..0x3000));
         assert_eq!(parse("1000-3000 r-xp 00001000 fe:00 1234    /usr/bin/nomadd (deleted)"), Some(0x1000..0x3000));
@@ -105,9 +105,9 @@ mod tests {
         }
         // Concurrent tests run code that is mapped again at once.
         let shrinks = || {
-            let before = mapped_files().unwrap();
+            let before = file_rss_kb().unwrap();
             unmap_code();
-            mapped_files().unwrap() < before
+            file_rss_kb().unwrap() < before
         };
         assert!((0..100).any(|_| shrinks()));
     }

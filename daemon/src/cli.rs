@@ -40,21 +40,21 @@ pub struct Options {
 
 /// A usage error.
 #[derive(Debug)]
-pub struct Usage {
+pub struct UsageError {
     message: String,
-    code: u8,
+    exit_code: u8,
 }
 
-impl Usage {
+impl UsageError {
     fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), code: 1 }
+        Self { message: message.into(), exit_code: 1 }
     }
     /// The exit code.
-    pub fn code(&self) -> u8 {
-        self.code
+    pub fn exit_code(&self) -> u8 {
+        self.exit_code
     }
 }
-impl fmt::Display for Usage {
+impl fmt::Display for UsageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
@@ -67,11 +67,11 @@ enum Flag {
     /// `-flag=value` sets a number.
     Number(&'static [&'static str]),
     /// `-flag` or `-flag=true` sets a boolean.
-    Switch(&'static [&'static str]),
+    Bool(&'static [&'static str]),
     /// `-flag=a,b` adds to a list.
     List(&'static [&'static str]),
     /// `-flag=key=value` adds to a map.
-    Pair(&'static [&'static str]),
+    KeyValue(&'static [&'static str]),
     /// `-flag=value` belongs to a block that has no key for it; the value is dropped.
     Ignored(&'static [&'static str]),
 }
@@ -84,10 +84,10 @@ const FLAGS: &[(&str, Flag)] = &[
     ("data-dir", Flag::Text(&["data_dir"])),
     ("plugin-dir", Flag::Text(&["plugin_dir"])),
     ("log-level", Flag::Text(&["log_level"])),
-    ("log-json", Flag::Switch(&["log_json"])),
+    ("log-json", Flag::Bool(&["log_json"])),
     ("log-file", Flag::Text(&["log_file"])),
-    ("log-include-location", Flag::Switch(&["log_include_location"])),
-    ("server", Flag::Switch(&["server", "enabled"])),
+    ("log-include-location", Flag::Bool(&["log_include_location"])),
+    ("server", Flag::Bool(&["server", "enabled"])),
     ("bootstrap-expect", Flag::Number(&["server", "bootstrap_expect"])),
     ("encrypt", Flag::Text(&["server", "encrypt"])),
     ("raft-protocol", Flag::Number(&["server", "raft_protocol"])),
@@ -95,28 +95,28 @@ const FLAGS: &[(&str, Flag)] = &[
     ("retry-join", Flag::List(&["server", "retry_join"])),
     ("retry-max", Flag::Number(&["server", "retry_max"])),
     ("retry-interval", Flag::Text(&["server", "retry_interval"])),
-    ("rejoin", Flag::Switch(&["server", "rejoin_after_leave"])),
-    ("client", Flag::Switch(&["client", "enabled"])),
+    ("rejoin", Flag::Bool(&["server", "rejoin_after_leave"])),
+    ("client", Flag::Bool(&["client", "enabled"])),
     ("state-dir", Flag::Text(&["client", "state_dir"])),
     ("alloc-dir", Flag::Text(&["client", "alloc_dir"])),
     ("servers", Flag::List(&["client", "servers"])),
     ("node-class", Flag::Text(&["client", "node_class"])),
     ("node-pool", Flag::Text(&["client", "node_pool"])),
-    ("meta", Flag::Pair(&["client", "meta"])),
+    ("meta", Flag::KeyValue(&["client", "meta"])),
     ("network-interface", Flag::Text(&["client", "network_interface"])),
     ("preferred-address-family", Flag::Text(&["client", "preferred_address_family"])),
     ("network-speed", Flag::Number(&["client", "network_speed"])),
     ("host-volumes-dir", Flag::Text(&["client", "host_volumes_dir"])),
     ("host-volume-plugin-dir", Flag::Text(&["client", "host_volume_plugin_dir"])),
     ("client-intro-token", Flag::Ignored(&["server", "client_introduction"])),
-    ("acl-enabled", Flag::Switch(&["acl", "enabled"])),
+    ("acl-enabled", Flag::Bool(&["acl", "enabled"])),
     ("acl-replication-token", Flag::Text(&["acl", "replication_token"])),
 ];
 
 /// Blocks whose keys all have flags: `-consul-ca-file` sets `consul.ca_file`.
-const BLOCKS: &[&str] = &["consul", "vault"];
+const FLAG_BLOCKS: &[&str] = &["consul", "vault"];
 /// The boolean flags of those blocks.
-const SWITCHES: &[&str] = &[
+const BLOCK_BOOL_FLAGS: &[&str] = &[
     "consul-auto-advertise",
     "consul-checks-use-advertise",
     "consul-client-auto-join",
@@ -132,108 +132,110 @@ const SWITCHES: &[&str] = &[
 fn block_flag(name: &str) -> Option<(&'static str, String)> {
     let match_block =
         |block: &&'static str| Some((*block, name.strip_prefix(block)?.strip_prefix('-')?.replace('-', "_")));
-    BLOCKS.iter().find_map(match_block)
+    FLAG_BLOCKS.iter().find_map(match_block)
 }
 
 /// Parses the command line.
-pub fn parse(arguments: &[String]) -> Result<Action, Usage> {
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let asks_help = |words: &[&str]| words.iter().any(|word| matches!(*word, "-h" | "-help" | "--help"));
-    match words.as_slice() {
-        ["agent", rest @ ..] if asks_help(rest) => Ok(Action::Help(AGENT_HELP)),
-        ["agent", rest @ ..] => agent(rest).map(Action::Agent),
-        ["config", "validate", rest @ ..] if rest.is_empty() || asks_help(rest) => {
+pub fn parse(arguments: &[String]) -> Result<Action, UsageError> {
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let has_help_flag = |args: &[&str]| args.iter().any(|arg| matches!(*arg, "-h" | "-help" | "--help"));
+    match args.as_slice() {
+        ["agent", rest @ ..] if has_help_flag(rest) => Ok(Action::Help(AGENT_HELP)),
+        ["agent", rest @ ..] => agent_options(rest).map(Action::Agent),
+        ["config", "validate", rest @ ..] if rest.is_empty() || has_help_flag(rest) => {
             if rest.is_empty() {
-                return Err(Usage::new(
+                return Err(UsageError::new(
                     "Must specify at least one config file or directory\nFor additional help try 'nomadd config validate -help'",
                 ));
             }
             Ok(Action::Help(VALIDATE_HELP))
         }
         ["config", "validate", rest @ ..] => Ok(Action::Validate(rest.iter().map(PathBuf::from).collect())),
-        ["doctor", rest @ ..] if asks_help(rest) => Ok(Action::Help(DOCTOR_HELP)),
+        ["doctor", rest @ ..] if has_help_flag(rest) => Ok(Action::Help(DOCTOR_HELP)),
         ["doctor", rest @ ..] => doctor_options(rest).map(Action::Doctor),
-        ["snapshot", "inspect", file] if !asks_help(&[file]) => Ok(Action::Inspect(PathBuf::from(file))),
-        ["snapshot", ..] => Err(Usage::new(
+        ["snapshot", "inspect", file] if !has_help_flag(&[file]) => Ok(Action::Inspect(PathBuf::from(file))),
+        ["snapshot", ..] => Err(UsageError::new(
             "Usage: nomadd snapshot inspect <file>\n\n  Verifies a file written by 'nomadctl operator snapshot \
              save' and prints its metadata.",
         )),
         ["version" | "-v" | "-version" | "--version", ..] => Ok(Action::Version),
-        [] => Err(Usage { message: HELP.trim_end().to_owned(), code: 127 }),
+        [] => Err(UsageError { message: HELP.trim_end().to_owned(), exit_code: 127 }),
         ["-h" | "-help" | "--help" | "help", ..] => Ok(Action::Help(HELP)),
-        [other, ..] => Err(Usage {
+        [other, ..] => Err(UsageError {
             message: format!(
                 "nomadd has no command {other:?}; use nomadctl for jobs, nodes and allocations.\n\n{}",
                 HELP.trim_end()
             ),
-            code: 127,
+            exit_code: 127,
         }),
     }
 }
 
-fn agent(words: &[&str]) -> Result<Options, Usage> {
+fn agent_options(args: &[&str]) -> Result<Options, UsageError> {
     let mut options = Options::default();
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let Some(flag) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).filter(|flag| !flag.is_empty())
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        let Some(flag) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|flag| !flag.is_empty())
         else {
-            return Err(Usage::new(format!(
-                "Unexpected extra argument: {word:?}\nFor additional help try 'nomadd agent -help'"
+            return Err(UsageError::new(format!(
+                "Unexpected extra argument: {arg:?}\nFor additional help try 'nomadd agent -help'"
             )));
         };
-        let (name, inline) = match flag.split_once('=') {
+        let (name, inline_value) = match flag.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (flag, None),
         };
         let mut value = || {
-            inline
-                .or_else(|| words.next().copied())
-                .ok_or_else(|| Usage::new(format!("flag needs an argument: -{name}")))
+            inline_value
+                .or_else(|| args.next().copied())
+                .ok_or_else(|| UsageError::new(format!("flag needs an argument: -{name}")))
         };
         match name {
             "config" => options.files.push(PathBuf::from(value()?)),
-            "dev" => options.mode = if switch(name, inline)? { Mode::Development } else { Mode::Configured },
+            "dev" => options.mode = if parse_bool(name, inline_value)? { Mode::Development } else { Mode::Configured },
             _ => {
                 let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == name) else {
                     if let Some((block, key)) = block_flag(name) {
-                        let is_switch = SWITCHES.contains(&name);
-                        let text = if is_switch { switch(name, inline)?.to_string() } else { quoted(value()?) };
-                        put(&mut options.flags, &[block, &key], &text);
+                        let is_bool = BLOCK_BOOL_FLAGS.contains(&name);
+                        let text = if is_bool { parse_bool(name, inline_value)?.to_string() } else { quoted(value()?) };
+                        push_snippet(&mut options.flags, &[block, &key], &text);
                         continue;
                     }
-                    return Err(Usage::new(format!(
+                    return Err(UsageError::new(format!(
                         "flag provided but not defined: -{name}{}\nFor additional help try 'nomadd agent -help'",
                         suggestion(name)
                     )));
                 };
                 match flag {
-                    Flag::Text(path) => put(&mut options.flags, path, &quoted(value()?)),
+                    Flag::Text(path) => push_snippet(&mut options.flags, path, &quoted(value()?)),
                     Flag::Number(path) => {
                         let text = value()?;
                         if text.parse::<i64>().is_err() {
-                            return Err(Usage::new(format!(
+                            return Err(UsageError::new(format!(
                                 "invalid value {text:?} for flag -{name}: a number is expected"
                             )));
                         }
-                        put(&mut options.flags, path, text);
+                        push_snippet(&mut options.flags, path, text);
                     }
-                    Flag::Switch(path) => {
-                        put(&mut options.flags, path, if switch(name, inline)? { "true" } else { "false" })
-                    }
+                    Flag::Bool(path) => push_snippet(
+                        &mut options.flags,
+                        path,
+                        if parse_bool(name, inline_value)? { "true" } else { "false" },
+                    ),
                     Flag::List(path) => {
                         let items: Vec<String> = value()?.split(',').map(|item| quoted(item.trim())).collect();
-                        put(&mut options.flags, path, &format!("[{}]", items.join(", ")));
+                        push_snippet(&mut options.flags, path, &format!("[{}]", items.join(", ")));
                     }
-                    Flag::Pair(path) => {
+                    Flag::KeyValue(path) => {
                         let text = value()?;
                         let (key, value) = text.split_once('=').ok_or_else(|| {
-                            Usage::new(format!("invalid value {text:?} for flag -{name}: KEY=VALUE is expected"))
+                            UsageError::new(format!("invalid value {text:?} for flag -{name}: KEY=VALUE is expected"))
                         })?;
-                        put(&mut options.flags, path, &format!("{{ {} = {} }}", quoted(key), quoted(value)));
+                        push_snippet(&mut options.flags, path, &format!("{{ {} = {} }}", quoted(key), quoted(value)));
                     }
                     Flag::Ignored(path) => {
                         value()?;
-                        put(&mut options.flags, path, "{}");
+                        push_snippet(&mut options.flags, path, "{}");
                     }
                 }
             }
@@ -242,23 +244,26 @@ fn agent(words: &[&str]) -> Result<Options, Usage> {
     Ok(options)
 }
 
-fn doctor_options(words: &[&str]) -> Result<doctor::Options, Usage> {
+fn doctor_options(args: &[&str]) -> Result<doctor::Options, UsageError> {
     let mut options = doctor::Options::default();
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let flag = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).unwrap_or_default();
-        let (name, inline) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        let flag = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).unwrap_or_default();
+        let (name, inline_value) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
         match name {
-            "json" => options.format = if switch(name, inline)? { doctor::Format::Json } else { doctor::Format::Text },
+            "json" => {
+                options.format =
+                    if parse_bool(name, inline_value)? { doctor::Format::Json } else { doctor::Format::Text }
+            }
             "config" => {
-                let value = inline.or_else(|| words.next().copied());
-                let value = value.ok_or_else(|| Usage::new("flag needs an argument: -config"))?;
+                let value = inline_value.or_else(|| args.next().copied());
+                let value = value.ok_or_else(|| UsageError::new("flag needs an argument: -config"))?;
                 options.files.push(PathBuf::from(value));
             }
             _ => {
-                return Err(Usage {
-                    message: format!("unknown flag {word:?} for doctor\n\n{}", DOCTOR_HELP.trim_end()),
-                    code: 2,
+                return Err(UsageError {
+                    message: format!("unknown flag {arg:?} for doctor\n\n{}", DOCTOR_HELP.trim_end()),
+                    exit_code: 2,
                 });
             }
         }
@@ -266,18 +271,18 @@ fn doctor_options(words: &[&str]) -> Result<doctor::Options, Usage> {
     Ok(options)
 }
 
-fn switch(name: &str, inline: Option<&str>) -> Result<bool, Usage> {
-    match inline {
+fn parse_bool(name: &str, inline_value: Option<&str>) -> Result<bool, UsageError> {
+    match inline_value {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),
         Some(other) => {
-            Err(Usage::new(format!("invalid boolean value {other:?} for -{name}: true or false is expected")))
+            Err(UsageError::new(format!("invalid boolean value {other:?} for -{name}: true or false is expected")))
         }
     }
 }
 
 /// Appends a snippet that sets the key at `path`. Each flag is its own snippet and overrides earlier ones.
-fn put(snippets: &mut Vec<String>, path: &[&str], value: &str) {
+fn push_snippet(snippets: &mut Vec<String>, path: &[&str], value: &str) {
     match path {
         [key] => snippets.push(format!("{key} = {value}\n")),
         [block, key] => snippets.push(format!("{block} {{\n  {key} = {value}\n}}\n")),
@@ -377,8 +382,8 @@ The flags -consul-* and -vault-* set the keys of the consul and vault blocks:
 mod tests {
     use super::*;
 
-    fn agent_flags(words: &[&str]) -> Result<Options, Usage> {
-        agent(words)
+    fn agent_flags(args: &[&str]) -> Result<Options, UsageError> {
+        agent_options(args)
     }
 
     #[test]
@@ -413,26 +418,26 @@ mod tests {
     }
 
     #[test]
-    fn flags_without_effect_yet_are_keys_that_warn() {
-        let words =
+    fn consul_vault_and_ignored_flags_become_configuration() {
+        let args =
             ["-consul-ca-file", "/ca.pem", "-consul-ssl", "-vault-enabled=false", "-client-intro-token=x.y", "-client"];
         let expected = "consul {\n  ca_file = \"/ca.pem\"\n}\nconsul {\n  ssl = true\n}\nvault {\n  enabled = false\n}\n\
                         server {\n  client_introduction = {}\n}\nclient {\n  enabled = true\n}\n";
-        assert_eq!(agent_flags(&words).unwrap().flags.concat(), expected);
+        assert_eq!(agent_flags(&args).unwrap().flags.concat(), expected);
         assert!(agent_flags(&["-consul-address"]).unwrap_err().to_string().contains("flag needs an argument"));
     }
 
     #[test]
-    fn the_doctor_takes_files_and_a_format() {
+    fn doctor_accepts_config_files_and_a_format() {
         let options = doctor_options(&["-config", "a", "--config=b", "-json"]).unwrap();
         assert_eq!(options.files, [PathBuf::from("a"), PathBuf::from("b")]);
         assert_eq!(options.format, doctor::Format::Json);
-        assert_eq!(doctor_options(&["-jsn"]).unwrap_err().code(), 2);
-        assert_eq!(doctor_options(&["now"]).unwrap_err().code(), 2);
+        assert_eq!(doctor_options(&["-jsn"]).unwrap_err().exit_code(), 2);
+        assert_eq!(doctor_options(&["now"]).unwrap_err().exit_code(), 2);
     }
 
     #[test]
-    fn a_wrong_flag_is_named_with_a_suggestion() {
+    fn an_invalid_flag_is_reported_with_a_suggestion() {
         assert!(agent_flags(&["-log-levl=x"]).unwrap_err().to_string().contains("did you mean -log-level?"));
         assert!(agent_flags(&["-data-dir"]).unwrap_err().to_string().contains("flag needs an argument: -data-dir"));
         assert!(agent_flags(&["-bootstrap-expect=many"]).unwrap_err().to_string().contains("a number is expected"));

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nomadd_client::{
-    Bridge, ClientConfig, Family, GcConfig, Hairpin, HostNetwork, HostVolume, Journal, Loopback, NetworkConfig,
-    PortBindScope, Reserved, SupervisorChoice,
+    AddressFamily, Bridge, ClientConfig, GcConfig, Hairpin, HostNetwork, HostVolume, JournalMode, Loopback,
+    NetworkConfig, PortBindScope, Reserved, SupervisorChoice,
 };
 use nomadd_config::{Config, Mode};
 use nomadd_model::{PreemptionConfig, SchedulerConfiguration, Text};
@@ -17,7 +17,7 @@ use crate::data_dir::DataDirs;
 use crate::{driver_config, integrations};
 
 /// Applies the Raft snapshot and log retention settings.
-pub fn raft_limits(config: &Config, limits: &mut nomadd_raft::Limits) {
+pub fn apply_raft_limits(config: &Config, limits: &mut nomadd_raft::Limits) {
     limits.snapshot_threshold = config.server.raft_snapshot_threshold;
     limits.snapshot_interval = config.server.raft_snapshot_interval.to_std();
     limits.trailing_logs = config.server.raft_trailing_logs;
@@ -33,7 +33,7 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
     server.id = id.into();
     server.rpc_address = config.advertise_rpc.as_str().into();
     server.version = crate::NOMAD_VERSION.into();
-    server.expect = u32::try_from(settings.bootstrap_expect).unwrap_or(0);
+    server.bootstrap_expect = u32::try_from(settings.bootstrap_expect).unwrap_or(0);
     server.autopilot = Settings {
         cleanup_dead_servers: config.autopilot.cleanup_dead_servers,
         last_contact_threshold: config.autopilot.last_contact_threshold,
@@ -88,7 +88,7 @@ pub fn scheduler(settings: &nomadd_config::Scheduler) -> SchedulerConfiguration 
 }
 
 /// The server's gossip tags.
-pub fn tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
+pub fn gossip_tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
     let (host, port) = config.advertise_rpc.rsplit_once(':').unwrap_or((&config.advertise_rpc, "0"));
     let expect = config.server.bootstrap_expect.to_string();
     let mut tags: BTreeMap<Text, Text> = [
@@ -171,26 +171,26 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
         })
         .collect();
     client.preferred_family = match settings.preferred_address_family.as_str() {
-        "ipv4" => Some(Family::V4),
-        "ipv6" => Some(Family::V6),
+        "ipv4" => Some(AddressFamily::V4),
+        "ipv6" => Some(AddressFamily::V6),
         _ => None,
     };
     let network = &settings.network;
     client.network = NetworkConfig {
-        plugins: network.cni_path.clone(),
-        configurations: network.cni_config_dir.clone(),
+        plugin_dirs: network.cni_path.clone(),
+        config_dir: network.cni_config_dir.clone(),
         bridge: Bridge {
             name: network.bridge_name.clone(),
             subnet: network.bridge_subnet.clone(),
             subnet6: Some(network.bridge_subnet6.clone()).filter(|subnet| !subnet.is_empty()),
-            hairpin: if network.hairpin { Hairpin::On } else { Hairpin::Off },
+            hairpin: if network.hairpin { Hairpin::Enabled } else { Hairpin::Disabled },
             ..Bridge::default()
         },
         // As in Nomad, named host networks are kept apart: servers can assign the same port once on each.
-        port_bind_scope: if network.wildcard && settings.host_networks.is_empty() {
-            PortBindScope::EveryAddress
+        port_bind_scope: if network.bind_wildcard && settings.host_networks.is_empty() {
+            PortBindScope::AllAddresses
         } else {
-            PortBindScope::OwnAddress
+            PortBindScope::AssignedAddress
         },
     };
     client.min_dynamic_port = settings.min_dynamic_port;
@@ -200,7 +200,7 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
     if !settings.cgroup_parent.is_empty() {
         client.cgroup_parent = settings.cgroup_parent.clone();
     }
-    client.journal = if settings.journal { Journal::Copied } else { Journal::FilesOnly };
+    client.journal = if settings.journal { JournalMode::FilesAndJournal } else { JournalMode::FilesOnly };
     client.supervisor = match settings.supervisor.to_ascii_lowercase().as_str() {
         "systemd" => SupervisorChoice::Systemd,
         "direct" => SupervisorChoice::Direct,
@@ -211,7 +211,7 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
     client.options = settings.options.clone();
     client.gc = GcConfig {
         interval: settings.gc.interval,
-        parallel: settings.gc.parallel_destroys,
+        parallel_destroys: settings.gc.parallel_destroys,
         disk_usage_threshold: settings.gc.disk_usage_threshold,
         inode_usage_threshold: settings.gc.inode_usage_threshold,
         max_allocs: settings.gc.max_allocs,
@@ -233,7 +233,7 @@ pub mod tests {
     use super::*;
 
     /// Loads a client configuration with `text` appended.
-    pub fn loaded(text: &str) -> Loaded {
+    pub fn load_client_config(text: &str) -> Loaded {
         let text =
             format!("data_dir = \"/nowhere\"\nbind_addr = \"10.0.0.7\"\nclient {{\n  enabled = true\n}}\n{text}");
         let sources = [Source { name: "a.hcl".to_owned(), text }];
@@ -244,11 +244,11 @@ pub mod tests {
     fn ports_are_mapped_on_all_addresses_only_without_host_networks() {
         let directory = tempfile::tempdir().unwrap();
         for (line, expected) in [
-            ("", PortBindScope::EveryAddress),
-            ("bind_wildcard_default_host_network = false", PortBindScope::OwnAddress),
-            ("host_network \"vpn\" {\n    cidr = \"10.8.0.0/16\"\n  }", PortBindScope::OwnAddress),
+            ("", PortBindScope::AllAddresses),
+            ("bind_wildcard_default_host_network = false", PortBindScope::AssignedAddress),
+            ("host_network \"vpn\" {\n    cidr = \"10.8.0.0/16\"\n  }", PortBindScope::AssignedAddress),
         ] {
-            let config = loaded(&format!("client {{\n  {line}\n}}\n")).config;
+            let config = load_client_config(&format!("client {{\n  {line}\n}}\n")).config;
             let config = Config { data_dir: Some(directory.path().to_owned()), ..config };
             let client = client(&config, &DataDirs::prepare(&config).unwrap(), "n").unwrap();
             assert_eq!(client.network.port_bind_scope, expected, "{line}");
@@ -256,11 +256,11 @@ pub mod tests {
     }
 
     #[test]
-    fn a_node_registers_the_address_that_is_advertised() {
+    fn a_node_registers_its_advertised_address() {
         let directory = tempfile::tempdir().unwrap();
         let text = "addresses {\n  http = \"127.0.0.1\"\n}\nadvertise {\n  http = \"10.0.0.8:80\"\n}\n\
             tls {\n  http = true\n  ca_file = \"/ca\"\n  cert_file = \"/cert\"\n  key_file = \"/key\"\n}\n";
-        let config = Config { data_dir: Some(directory.path().to_owned()), ..loaded(text).config };
+        let config = Config { data_dir: Some(directory.path().to_owned()), ..load_client_config(text).config };
         let client = client(&config, &DataDirs::prepare(&config).unwrap(), "n").unwrap();
         assert_eq!((client.http_address.as_str(), client.https), ("10.0.0.8:80", true));
     }

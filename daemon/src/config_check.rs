@@ -12,20 +12,20 @@ use nomadd_text::error_chain;
 use crate::network::Security;
 use crate::{driver_config, integrations};
 
-const NO_START: &str = "the agent does not start until this is fixed";
+const BLOCKS_STARTUP: &str = "the agent does not start until this is fixed";
 
 /// A warning for each Nomad plugin binary in `plugin_dir`.
 fn unloadable_plugin_warnings(config: &Config) -> Vec<String> {
     let Some(directory) = &config.plugin_dir else { return Vec::new() };
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let is_program = |entry: &std::fs::DirEntry| {
+    let is_executable = |entry: &std::fs::DirEntry| {
         entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
     };
     let message = |entry: std::fs::DirEntry| {
         let path = entry.path();
         format!("{} is a Nomad plugin, which this agent cannot load; it is ignored", path.display())
     };
-    entries.filter(is_program).map(message).collect()
+    entries.filter(is_executable).map(message).collect()
 }
 
 /// Checks the driver blocks and the gossip key, which the configuration loader cannot check. Returns all warnings.
@@ -70,12 +70,12 @@ pub fn check_without_starting(loaded: &Loaded) -> Result<Vec<String>, String> {
     for (block, endpoint) in endpoints {
         match HttpClient::new(&endpoint) {
             Ok(_) => {}
-            Err(error @ SetupError::File { .. }) => warnings.push(format!("{block}: {error}; {NO_START}")),
+            Err(error @ SetupError::File { .. }) => warnings.push(format!("{block}: {error}; {BLOCKS_STARTUP}")),
             Err(error) => return Err(format!("{block}: {error}")),
         }
     }
     if let Err(error) = Security::new(config, &Runtime::real(1)) {
-        warnings.push(format!("{}; {NO_START}", error_chain(&*error)));
+        warnings.push(format!("{}; {BLOCKS_STARTUP}", error_chain(&*error)));
     }
     Ok(warnings)
 }
@@ -101,37 +101,38 @@ fn ineffective_drain_warning(config: &Config) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::component_config::tests::loaded;
+    use crate::component_config::tests::load_client_config;
 
     #[test]
-    fn unknown_plugins_draw_a_warning() {
+    fn unknown_plugins_cause_a_warning() {
         let text =
             "plugin \"nvidia\" {\n}\nplugin \"docker\" {\n  config {\n    infra_image = \"x\"\n  }\n}\nnam = \"x\"\n";
-        let warnings = check(&loaded(text)).unwrap();
-        for wanted in
+        let warnings = check(&load_client_config(text)).unwrap();
+        for expected in
             ["unknown key \"nam\"", "\"infra_image\" has no effect", "plugin \"nvidia\": this agent has no such driver"]
         {
-            assert!(warnings.iter().any(|warning| warning.contains(wanted)), "{wanted:?} is not in {warnings:?}");
+            assert!(warnings.iter().any(|warning| warning.contains(expected)), "{expected:?} is not in {warnings:?}");
         }
-        check(&loaded("plugin \"qemu\" {\n  config {\n    image = \"x\"\n  }\n}\n")).unwrap_err();
+        check(&load_client_config("plugin \"qemu\" {\n  config {\n    image = \"x\"\n  }\n}\n")).unwrap_err();
     }
 
     #[test]
-    fn a_drain_that_no_signal_triggers_draws_a_warning() {
-        let drains = "client {\n  drain_on_shutdown {\n    deadline = \"5m\"\n  }\n}\n";
+    fn a_drain_that_no_signal_triggers_causes_a_warning() {
+        let drain_config = "client {\n  drain_on_shutdown {\n    deadline = \"5m\"\n  }\n}\n";
         let is_reported = |text: &str| {
-            let warnings = check(&loaded(text)).unwrap();
+            let warnings = check(&load_client_config(text)).unwrap();
             warnings.iter().any(|warning| warning.contains("client.drain_on_shutdown has no effect"))
         };
-        assert!(is_reported(drains) && !is_reported(""));
-        assert!(!is_reported(&format!("leave_on_interrupt = true\n{drains}")));
-        assert!(is_reported(&format!("leave_on_terminate = true\n{drains}")), "systemd sends the other signal");
+        assert!(is_reported(drain_config) && !is_reported(""));
+        assert!(!is_reported(&format!("leave_on_interrupt = true\n{drain_config}")));
+        assert!(is_reported(&format!("leave_on_terminate = true\n{drain_config}")), "systemd sends the other signal");
     }
 
     #[test]
-    fn an_invalid_gossip_key_is_rejected_without_being_shown() {
-        let check_key =
-            |key: &str| check(&loaded(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")));
+    fn an_invalid_gossip_key_is_rejected_without_leaking_it() {
+        let check_key = |key: &str| {
+            check(&load_client_config(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")))
+        };
         let error = check_key("c2hvcnQ=").unwrap_err();
         assert!(error.contains("`encrypt`) has 5 bytes") && !error.contains("c2hvcnQ"), "{error}");
         check_key("cg8StVXbQJ0gPvMd9o7yrg==").unwrap();
@@ -140,7 +141,7 @@ mod tests {
     #[test]
     fn driver_values_that_stop_the_client_are_errors() {
         let text = "plugin \"raw_exec\" {\n  config {\n    denied_host_uids = \"root\"\n  }\n}\n";
-        let error = check_without_starting(&loaded(text)).unwrap_err();
+        let error = check_without_starting(&load_client_config(text)).unwrap_err();
         assert!(error.contains("raw_exec") && error.contains("denied_host_uids"), "{error}");
     }
 
@@ -151,7 +152,7 @@ mod tests {
             tls { http = true, ca_file = "/nowhere/ca", cert_file = "/nowhere/cert", key_file = "/nowhere/key" }
             http_api_response_headers { "X Frame" = "deny" }
         "#;
-        let warnings = check_without_starting(&loaded(text)).unwrap().join("\n");
+        let warnings = check_without_starting(&load_client_config(text)).unwrap().join("\n");
         for expected in ["/nowhere/share does not exist", "the tls block", "\"X Frame\" is not sent"] {
             assert!(warnings.contains(expected), "{expected:?} is not in {warnings}");
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nomadd_acl::{Acl, AclCache, Level};
-use nomadd_discovery::{Backend, BackendError, Blocking, Cache, Catalog as _, KvListing, Permissions, Watch};
+use nomadd_discovery::{Backend, BackendError, BlockingQuery, Cache, Catalog as _, KvListing, Permissions, Watch};
 use nomadd_model::{DataKey, KvWrite, Redacted, TokenRefusal};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -35,9 +35,9 @@ pub struct ConsulBackend {
     acl_enabled: bool,
     kv_writes: bool,
     runtime: Runtime,
-    anonymous: OnceCell<Watch>,
+    anonymous_grant: OnceCell<Watch>,
     acls: AclCache,
-    reads: Semaphore,
+    read_permits: Semaphore,
 }
 
 struct CatalogAcl(Arc<Acl>);
@@ -56,9 +56,9 @@ impl ConsulBackend {
             acl_enabled: config.acl.enabled,
             kv_writes: config.discovery.consul_kv_writes,
             runtime,
-            anonymous: OnceCell::new(),
+            anonymous_grant: OnceCell::new(),
             acls: AclCache::default(),
-            reads: Semaphore::new(MAX_KV_READS),
+            read_permits: Semaphore::new(MAX_KV_READS),
         }
     }
 
@@ -73,7 +73,7 @@ impl ConsulBackend {
             drop(timeout(FIRST_GRANT_TIMEOUT, watch.value()).await);
             watch
         };
-        let anonymous = self.anonymous.get_or_init(subscribe).await.current();
+        let anonymous = self.anonymous_grant.get_or_init(subscribe).await.current();
         anonymous.is_some_and(|value| value.grant.as_ref().is_some_and(|grant| !grant.management))
     }
 
@@ -83,7 +83,7 @@ impl ConsulBackend {
     }
 
     /// Reads until the index differs from the caller's or the wait times out. `latest` survives the end of the stream.
-    async fn follow(
+    async fn wait_for_kv_change(
         &self,
         request: &KvReadRequest,
         index: Option<u64>,
@@ -113,21 +113,21 @@ impl Backend for ConsulBackend {
             return Ok(None);
         }
         if token.len() > MAX_TOKEN_BYTES {
-            return Err(failure(403, TokenRefusal::NotFound.message()));
+            return Err(backend_error(403, TokenRefusal::NotFound.message()));
         }
-        let value = self.cache.read(token_key(token), None).await.map_err(|error| failure(503, error))?;
-        let grant = value.grant.as_ref().ok_or_else(|| failure(503, "the servers cannot check tokens yet"))?;
+        let value = self.cache.read(token_key(token), None).await.map_err(|error| backend_error(503, error))?;
+        let grant = value.grant.as_ref().ok_or_else(|| backend_error(503, "the servers cannot check tokens yet"))?;
         let is_expired = grant.expires_at.is_some_and(|expiry| expiry <= self.runtime.clock.now());
-        if let Some(refusal) = grant.refusal.or(is_expired.then_some(TokenRefusal::Expired)) {
-            return Err(failure(403, refusal.message()));
+        if let Some(rejection) = grant.refusal.or(is_expired.then_some(TokenRefusal::Expired)) {
+            return Err(backend_error(403, rejection.message()));
         }
         let acl = self.acls.get(grant);
         if acl.is_management() {
             return Ok(None);
         }
-        let reads_services = acl.workload().is_some() || acl.allows_in_some_namespace(nomadd_acl::Capability::ReadJob);
+        let reads_services = acl.workload().is_some() || acl.allows_in_any_namespace(nomadd_acl::Capability::ReadJob);
         if !reads_services && !acl.allows_node(Level::Read) {
-            return Err(failure(
+            return Err(backend_error(
                 403,
                 "Permission denied: the catalog needs read-job in a namespace, or node read; send a token as X-Consul-Token",
             ));
@@ -140,11 +140,11 @@ impl Backend for ConsulBackend {
         token: &str,
         key: &str,
         recurse: bool,
-        blocking: Option<Blocking>,
+        blocking: Option<BlockingQuery>,
     ) -> Result<KvListing, BackendError> {
         let too_many =
-            |_| failure(429, format!("this agent already serves {MAX_KV_READS} reads of keys; try again later"));
-        let _permit = self.reads.try_acquire().map_err(too_many)?;
+            |_| backend_error(429, format!("this agent already serves {MAX_KV_READS} reads of keys; try again later"));
+        let _permit = self.read_permits.try_acquire().map_err(too_many)?;
         let request = KvReadRequest { token: self.effective_token(token).await, key: key.into(), recurse };
         let (started, index) = (Instant::now(), blocking.map(|blocking| blocking.index));
         let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
@@ -153,8 +153,8 @@ impl Backend for ConsulBackend {
         for (index, deadline) in [(None, started + SERVER_TIMEOUT), (index, started + wait)] {
             let read = async {
                 loop {
-                    match self.follow(&request, index, &mut latest).await {
-                        Err(RpcError::Refused(reason)) => return Err(failure(500, reason)),
+                    match self.wait_for_kv_change(&request, index, &mut latest).await {
+                        Err(RpcError::Refused(reason)) => return Err(backend_error(500, reason)),
                         Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
                         Ok(()) => return Ok(()),
                     }
@@ -169,13 +169,13 @@ impl Backend for ConsulBackend {
             }
         }
         let KvReadResponse { index, entries, error } = latest.ok_or_else(|| unavailable(&RpcError::Unreachable))?;
-        error.map_or(Ok(KvListing { index, entries }), call_failure)
+        error.map_or(Ok(KvListing { index, entries }), from_call_error)
     }
 
     async fn write_kv(&self, token: &str, write: KvWrite) -> Result<bool, BackendError> {
         // The servers check writes, so this agent's own setting protects nothing here.
         if !self.kv_writes && !self.servers_enforce_acls().await {
-            return Err(failure(
+            return Err(backend_error(
                 403,
                 "Permission denied: without ACLs this API does not accept writes, since every task can reach it and templates \
                  read these keys. Use nomadctl kv, or set discovery.consul_kv_writes = true",
@@ -184,9 +184,9 @@ impl Backend for ConsulBackend {
         let request = KvWriteRequest { token: self.effective_token(token).await, write };
         let response = timeout(SERVER_TIMEOUT, call(&*self.connection, Method::KvWrite, &request)).await;
         let response =
-            response.map_err(|_| failure(503, "no server responded in time; the write may still take effect"))?;
+            response.map_err(|_| backend_error(503, "no server responded in time; the write may still take effect"))?;
         let KvWriteResponse { applied, error, index: _ } = response.map_err(|error| unavailable(&error))?;
-        error.map_or(Ok(applied), call_failure)
+        error.map_or(Ok(applied), from_call_error)
     }
 }
 
@@ -203,14 +203,14 @@ fn token_key(token: &str) -> DataKey {
     DataKey::Token { secret: Redacted(token.to_owned()) }
 }
 
-fn failure(status: u16, message: impl std::fmt::Display) -> BackendError {
+fn backend_error(status: u16, message: impl std::fmt::Display) -> BackendError {
     BackendError { status, message: message.to_string() }
 }
 
 fn unavailable(error: &RpcError) -> BackendError {
-    failure(503, format!("the key-value store needs a server and a leader: {error}"))
+    backend_error(503, format!("the key-value store needs a server and a leader: {error}"))
 }
 
-fn call_failure<T>(CallError { status, message }: CallError) -> Result<T, BackendError> {
+fn from_call_error<T>(CallError { status, message }: CallError) -> Result<T, BackendError> {
     Err(BackendError { status, message })
 }

@@ -1,14 +1,14 @@
-//! Implements the API's [`Control`] trait: the agent's description, members and metrics.
+//! Implements the API's [`AgentHandle`] trait: the agent's description, members and metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use nomadd_client::Client;
-use nomadd_client::servers::Servers;
+use nomadd_client::servers::ServerList;
 use nomadd_config::Config;
 use nomadd_gossip::Status;
-use nomadd_http::{Control, Gauge};
+use nomadd_http::{AgentHandle, Gauge};
 use nomadd_model::{AgentMember, AgentSelf, Host, MetricsSummary, Time};
 use nomadd_raft::{Configuration, Member};
 use nomadd_runtime::Runtime;
@@ -19,30 +19,30 @@ use crate::hosts::Hosts;
 use crate::join;
 use crate::metrics_recorder::MetricsRecorder;
 
-/// The agent's implementation of [`Control`].
+/// The agent's implementation of [`AgentHandle`].
 pub struct AgentControl {
     pub config: Config,
     pub name: String,
     pub server: Option<Server>,
     /// The server list of a client-only agent.
-    pub servers: Option<Servers>,
+    pub servers: Option<ServerList>,
     /// Whether gossip is encrypted.
-    pub encrypted: bool,
+    pub gossip_encrypted: bool,
     pub client: Option<Client>,
     pub hosts: Hosts,
     pub recorder: MetricsRecorder,
-    pub started: Time,
+    pub start_time: Time,
     pub runtime: Runtime,
 }
 
 impl AgentControl {
     /// This agent's member entry, synthesized if gossip has none.
-    fn member(&self) -> AgentMember {
+    fn local_member(&self) -> AgentMember {
         let Some(server) = &self.server else { return AgentMember::default() };
         let full_name = format!("{}.{}", self.name, self.config.region);
         let member = nomadd_server::members::list(server).into_iter().flatten().find(|member| member.name == full_name);
         member.unwrap_or_else(|| {
-            let tags = component_config::tags(&self.config, &server.raft().id().to_string());
+            let tags = component_config::gossip_tags(&self.config, &server.raft().id().to_string());
             let host = self.config.advertise_rpc.rsplit_once(':').map_or("", |(host, _)| host);
             AgentMember {
                 name: full_name,
@@ -104,7 +104,7 @@ impl AgentControl {
                 ("packets_received", gossip.received.to_string()),
                 ("packets_sent", gossip.sent.to_string()),
                 ("packets_dropped", gossip.dropped.total().to_string()),
-                ("encrypted", self.encrypted.to_string()),
+                ("encrypted", self.gossip_encrypted.to_string()),
             ]);
             stats.insert("serf".to_owned(), serf);
         }
@@ -122,7 +122,7 @@ impl AgentControl {
     }
 
     fn runtime_stats(&self) -> BTreeMap<String, String> {
-        let tasks: usize = self.runtime.tasks.running().values().sum();
+        let tasks: usize = self.runtime.tasks.running_counts().values().sum();
         BTreeMap::from([
             ("arch".to_owned(), std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64")),
             ("kernel.name".to_owned(), "linux".to_owned()),
@@ -134,20 +134,20 @@ impl AgentControl {
 }
 
 #[async_trait]
-impl Control for AgentControl {
-    fn describe(&self) -> AgentSelf {
+impl AgentHandle for AgentControl {
+    fn agent_self(&self) -> AgentSelf {
         AgentSelf {
             config: crate::agent_self::configuration(&self.config, &self.name),
-            member: self.member(),
+            member: self.local_member(),
             stats: self.stats(),
         }
     }
     fn started_at(&self) -> Time {
-        self.started
+        self.start_time
     }
     fn members(&self) -> Vec<AgentMember> {
-        let member = self.server.as_ref().and_then(nomadd_server::members::list);
-        member.unwrap_or_else(|| vec![self.member()])
+        let gossip_members = self.server.as_ref().and_then(nomadd_server::members::list);
+        gossip_members.unwrap_or_else(|| vec![self.local_member()])
     }
     async fn hosts(&self) -> Vec<Host> {
         self.hosts.list().await
@@ -163,15 +163,17 @@ impl Control for AgentControl {
             );
         };
         let port = self.config.ports.rpc;
-        let replaced = servers.replace(addresses.iter().map(|address| join::with_port(address, port)).collect()).await;
+        let replaced = servers
+            .replace_if_responding(addresses.iter().map(|address| join::with_port(address, port)).collect())
+            .await;
         replaced.map_err(|error| format!("none of these servers responded, so the list is unchanged: {error}"))
     }
     fn prometheus(&self, sampled: &[Gauge]) -> String {
-        self.gauge();
+        self.update_gauges();
         self.recorder.prometheus(sampled)
     }
     fn metrics(&self, sampled: &[Gauge]) -> MetricsSummary {
-        self.gauge();
+        self.update_gauges();
         self.recorder.summary(self.runtime.clock.now(), sampled)
     }
 }
@@ -185,7 +187,7 @@ impl AgentControl {
     }
 
     /// Updates the gauges that are only sampled on request.
-    fn gauge(&self) {
+    fn update_gauges(&self) {
         if let Some(server) = &self.server {
             metrics::gauge!("nomad.raft.appliedIndex").set(server.state().index() as f64);
         }
@@ -205,9 +207,9 @@ fn format_last_contact(since: Duration) -> String {
 
 /// The servers of a Raft configuration, in Nomad's format.
 fn members(configuration: &Configuration) -> String {
-    let format_member = |member: &Member| {
-        let suffrage = if member.voter { "Voter" } else { "Nonvoter" };
-        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.server.address)
+    let format_member = |gossip_members: &Member| {
+        let suffrage = if gossip_members.voter { "Voter" } else { "Nonvoter" };
+        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", gossip_members.id, gossip_members.server.address)
     };
     format!("[{}]", configuration.members.iter().map(format_member).collect::<Vec<_>>().join(" "))
 }
@@ -217,11 +219,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_servers_and_the_last_contact_are_written_as_nomad_does() {
+    fn the_raft_configuration_and_last_contact_use_nomads_format() {
         let id: nomadd_model::NodeId = "d6af8ebe-143f-0b41-920a-da9cab82961b".parse().unwrap();
         let server = nomadd_raft::Server { name: "a.global".to_owned(), address: "127.0.0.1:14647".to_owned() };
         let member = Member { id: nomadd_raft::ServerId(id), server, voter: true, leader: true };
-        let configuration = Configuration { index: 1, members: vec![member], changing: false };
+        let configuration = Configuration { index: 1, members: vec![member], is_joint: false };
         let expected = "[{Suffrage:Voter ID:d6af8ebe-143f-0b41-920a-da9cab82961b Address:127.0.0.1:14647}]";
         assert_eq!(members(&configuration), expected);
         assert_eq!(format_last_contact(Duration::ZERO), "0");

@@ -5,7 +5,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use nomadd_client::config::images;
+use nomadd_client::config::images_dir;
 use nomadd_config::Config;
 
 /// The size limit of the small files in which the agent persists addresses of itself and its peers.
@@ -23,13 +23,13 @@ pub struct DataDirs {
     pub host_volumes: PathBuf,
     /// The plugins that create them.
     pub host_volume_plugins: PathBuf,
-    temporary: Option<Temporary>,
+    temporary: Option<TemporaryDir>,
 }
 
 /// A directory that is removed on drop, except for file systems mounted in it.
-struct Temporary(PathBuf);
+struct TemporaryDir(PathBuf);
 
-impl Drop for Temporary {
+impl Drop for TemporaryDir {
     fn drop(&mut self) {
         if let Err(error) = nomadd_driver::remove_tree(&self.0) {
             tracing::warn!(%error, path = %self.0.display(), "cannot remove the temporary directory completely");
@@ -39,7 +39,7 @@ impl Drop for Temporary {
 
 impl DataDirs {
     /// The configured directories, with defaults below `root`.
-    pub fn below(root: &Path, config: &Config) -> Self {
+    pub fn with_root(root: &Path, config: &Config) -> Self {
         let or_default =
             |configured: &Option<PathBuf>, name: &str| configured.clone().unwrap_or_else(|| root.join(name));
         Self {
@@ -55,7 +55,7 @@ impl DataDirs {
     /// The directories with persistent state. An agent that finds them empty starts from scratch, without its jobs,
     /// their files and container volumes.
     fn state_dirs(&self, config: &Config) -> Vec<PathBuf> {
-        let volumes = images(&self.allocations).join("volumes");
+        let volumes = images_dir(&self.allocations).join("volumes");
         let client_dirs = [self.allocations.clone(), self.state.clone(), volumes];
         let client_dirs = client_dirs.into_iter().filter(|_| config.client.enabled);
         client_dirs.chain(config.server.enabled.then(|| self.server.clone())).collect()
@@ -65,7 +65,7 @@ impl DataDirs {
     /// and volumes are stored next to the allocation directory.
     fn stranded_volumes(&self, root: &Path) -> Option<(PathBuf, PathBuf)> {
         let [old_path, new_path] =
-            [&root.join("alloc"), &self.allocations].map(|directory| images(directory).join("volumes"));
+            [&root.join("alloc"), &self.allocations].map(|directory| images_dir(directory).join("volumes"));
         // Dot files there are the volumes' lock files.
         let is_volume = |entry: std::fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(b".");
         let has_volumes = std::fs::read_dir(&old_path).ok()?.flatten().any(is_volume);
@@ -82,15 +82,15 @@ impl DataDirs {
                     .prefix("nomadd-dev-")
                     .permissions(std::fs::Permissions::from_mode(0o711))
                     .tempdir()
-                    .map(|created| Temporary(created.keep()))
+                    .map(|created| TemporaryDir(created.keep()))
                     .context("cannot create a temporary directory")?,
             ),
         };
         let root = temporary.as_ref().map(|created| created.0.as_path());
         let root = root.or(config.data_dir.as_deref()).unwrap_or(Path::new("."));
-        let dirs = Self::below(root, config);
+        let dirs = Self::with_root(root, config);
         for directory in dirs.state_dirs(config).iter().filter(|_| temporary.is_none()) {
-            if let Some(missing) = nomadd_runtime::mounts::missing(directory) {
+            if let Some(missing) = nomadd_runtime::mounts::missing_mount_error(directory) {
                 anyhow::bail!("cannot use the directory {}: {missing}", directory.display());
             }
         }
@@ -102,13 +102,13 @@ impl DataDirs {
                 new_path.display()
             );
         }
-        let wanted = [
+        let required = [
             // This comes first: missing parents get its mode, and tasks of other users must traverse them too.
             (config.client.enabled, &dirs.allocations),
             (config.server.enabled, &dirs.server),
             (config.client.enabled, &dirs.state),
         ];
-        for (_, directory) in wanted.into_iter().filter(|(enabled, _)| *enabled) {
+        for (_, directory) in required.into_iter().filter(|(enabled, _)| *enabled) {
             let mode = if *directory == dirs.allocations { 0o711 } else { 0o700 };
             DirBuilder::new().recursive(true).mode(mode).create(directory).with_context(|| {
                 format!("cannot create the directory {}; check data_dir and its permissions", directory.display())
@@ -149,12 +149,12 @@ mod tests {
     fn the_state_directories_include_container_volumes() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
-        let state_dirs = DataDirs::below(Path::new("/data"), &config).state_dirs(&config);
+        let state_dirs = DataDirs::with_root(Path::new("/data"), &config).state_dirs(&config);
         assert_eq!(state_dirs, ["/data/alloc", "/data/client", "/data/images/volumes"].map(PathBuf::from));
     }
 
     #[test]
-    fn volumes_of_containers_are_not_left_behind_when_the_allocations_move() {
+    fn changing_alloc_dir_is_rejected_if_it_would_strand_container_volumes() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let mut config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
         let temporary = tempfile::tempdir().unwrap();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_temporary_directory_spares_mounts_in_it() {
+    fn removing_a_temporary_directory_skips_mounts_in_it() {
         let directory = tempfile::tempdir().unwrap();
         let [share, temporary] = ["share", "made"].map(|name| directory.path().join(name));
         let mount_point = temporary.join("alloc");
@@ -189,7 +189,7 @@ mod tests {
         {
             return eprintln!("SKIPPED: nothing can be mounted here");
         }
-        drop(Temporary(temporary));
+        drop(TemporaryDir(temporary));
         assert!(Command::new("umount").arg(&mount_point).status().unwrap().success());
         assert!(share.join("kept").exists());
     }

@@ -12,7 +12,7 @@ use ipnet::Ipv4Net;
 use nomadd_config::Config;
 use nomadd_discovery::resolved::Route;
 use nomadd_discovery::upstream::Consul;
-use nomadd_discovery::{Cache, Identity, Listeners, Service, Source, SourceError, Updates};
+use nomadd_discovery::{AgentIdentity, Cache, Listeners, Service, Source, SourceError, Updates};
 use nomadd_model::DataKey;
 use nomadd_network::ReleasePorts;
 use nomadd_network::resolver::{self, BridgeTarget, TaskResolver};
@@ -51,7 +51,7 @@ impl Discovery {
         let can_isolate = config.client.enabled && rustix::process::geteuid().is_root();
         let bridge = can_isolate.then(|| gateway(&config.client.network.bridge_subnet)).flatten();
         let advertised = config.advertise_http.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
-        let identity = Identity {
+        let identity = AgentIdentity {
             name: name.to_owned(),
             address: advertised.to_owned(),
             datacenter: config.datacenter.clone(),
@@ -129,14 +129,14 @@ async fn task_resolver(
     dirs: &DataDirs,
     runtime: &Runtime,
 ) -> Option<Arc<TaskResolver>> {
-    let serve = |address: Ipv4Addr, peers| {
+    let serve_dns = |address: Ipv4Addr, peers| {
         let port = listeners.serve_redirected(address, peers);
         port.inspect_err(|error| tracing::warn!("DNS for tasks is not served on {address}: {error}")).ok()
     };
-    let host_port = serve(Ipv4Addr::LOCALHOST, None)?;
+    let host_port = serve_dns(Ipv4Addr::LOCALHOST, None)?;
     let bridge = bridge.and_then(|bridge| {
-        let device = config.client.network.bridge_name.clone();
-        Some(BridgeTarget { device, gateway: bridge.addr(), port: serve(bridge.addr(), Some(bridge))? })
+        let interface = config.client.network.bridge_name.clone();
+        Some(BridgeTarget { interface, gateway: bridge.addr(), port: serve_dns(bridge.addr(), Some(bridge))? })
     });
     let file = dirs.state.join("resolv.conf");
     let settings = resolver::Config { file, host_port, bridge, forwarded_ttl: nomadd_discovery::FORWARDED_TTL };

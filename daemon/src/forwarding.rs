@@ -4,10 +4,10 @@
 //! knows only servers. `nomadd-http` decides where a request goes.
 
 use async_trait::async_trait;
-use nomadd_client::servers::Servers;
+use nomadd_client::servers::ServerList;
 use nomadd_http::{AgentRole, ForwardError, Forwarder, Peer};
 use nomadd_model::NodeId;
-use nomadd_rpc::{Class, Network, RpcError, Tunnel, TunnelHello};
+use nomadd_rpc::{Network, RpcError, TrafficClass, Tunnel, TunnelHello};
 use nomadd_runtime::Runtime;
 use nomadd_server::Server;
 use nomadd_server::peers::ClusterMode;
@@ -22,27 +22,27 @@ pub struct ServerForwarder {
 
 impl ServerForwarder {
     fn peer_at(&self, address: String) -> Peer {
-        if address == *self.server.config().rpc_address { Peer::Here } else { Peer::Server(address) }
+        if address == *self.server.config().rpc_address { Peer::Local } else { Peer::Server(address) }
     }
 }
 
 #[async_trait]
 impl Forwarder for ServerForwarder {
     fn role(&self) -> AgentRole {
-        match (self.server.leads(), self.server.cluster_mode()) {
-            (true, ClusterMode::Alone) => AgentRole::Alone,
-            (true, ClusterMode::Others) => AgentRole::Leader,
+        match (self.server.is_leader(), self.server.cluster_mode()) {
+            (true, ClusterMode::SingleServer) => AgentRole::Standalone,
+            (true, ClusterMode::MultiServer) => AgentRole::Leader,
             (false, _) => AgentRole::Follower,
         }
     }
     fn leader(&self) -> Result<Peer, ForwardError> {
-        if self.server.leads() {
-            return Ok(Peer::Here);
+        if self.server.is_leader() {
+            return Ok(Peer::Local);
         }
-        self.server.leader().map(|other| Peer::Server(other.address)).ok_or_else(|| no_leader_error(&self.server))
+        self.server.leader().map(|leader| Peer::Server(leader.address)).ok_or_else(|| no_leader_error(&self.server))
     }
     fn any_server(&self) -> Result<Peer, ForwardError> {
-        Ok(Peer::Here)
+        Ok(Peer::Local)
     }
     fn server(&self, name: &str) -> Result<Peer, ForwardError> {
         if name == "leader" {
@@ -50,26 +50,26 @@ impl Forwarder for ServerForwarder {
         }
         let config = self.server.config();
         if *name == *config.name || name == format!("{}.{}", config.name, config.region) || *name == *config.id {
-            return Ok(Peer::Here);
+            return Ok(Peer::Local);
         }
         let full_name = format!("{name}.{}", config.region);
-        let known = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
-        let found = known
+        let member = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
+        let found = member
             .into_iter()
-            .find(|known| *known.name == *name || *known.name == *full_name || known.id.to_string() == name);
-        found.map(|known| self.peer_at(known.rpc)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
+            .find(|member| *member.name == *name || *member.name == *full_name || member.id.to_string() == name);
+        found.map(|member| self.peer_at(member.rpc_address)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
     }
     fn region(&self, name: &str) -> Result<Peer, ForwardError> {
-        let mut alive = self.server.cluster().map(|cluster| cluster.alive_in(name)).unwrap_or_default();
+        let mut alive = self.server.cluster().map(|cluster| cluster.alive_servers_in(name)).unwrap_or_default();
         if alive.is_empty() {
             return Err(ForwardError::NoRegion);
         }
         let chosen = alive.swap_remove((self.runtime.seeds.seed() % alive.len() as u64) as usize);
-        Ok(Peer::Region(name.to_owned(), chosen.rpc))
+        Ok(Peer::Region(name.to_owned(), chosen.rpc_address))
     }
     async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
         if self.node == Some(id) {
-            return Ok(Peer::Here);
+            return Ok(Peer::Local);
         }
         if self.server.streams().is_connected(id) {
             return Ok(Peer::Node(id));
@@ -78,7 +78,7 @@ impl Forwarder for ServerForwarder {
             return Err(ForwardError::NoNode(format!("Unknown node {id}")));
         }
         match self.server.find_server_for_node(id).await {
-            Some(other) => Ok(Peer::Server(other.address)),
+            Some(server) => Ok(Peer::Server(server.address)),
             None => {
                 Err(ForwardError::NoNode(format!("no server has a connection with node {id}; is its agent running?")))
             }
@@ -87,12 +87,15 @@ impl Forwarder for ServerForwarder {
     async fn open(&self, peer: &Peer) -> Result<Tunnel, ForwardError> {
         let unreachable = |error: RpcError| ForwardError::Unreachable(error.to_string());
         match peer {
-            Peer::Here => Err(ForwardError::Unreachable("this agent itself".to_owned())),
-            Peer::Server(address) => {
-                self.network.to(address, Class::Bulk).tunnel(TunnelHello::Http).await.map_err(unreachable)
-            }
+            Peer::Local => Err(ForwardError::Unreachable("this agent itself".to_owned())),
+            Peer::Server(address) => self
+                .network
+                .connection(address, TrafficClass::Bulk)
+                .tunnel(TunnelHello::Http)
+                .await
+                .map_err(unreachable),
             Peer::Region(name, address) => {
-                let connection = self.network.to_region(address, Class::Bulk, &name.as_str().into());
+                let connection = self.network.connection_to_region(address, TrafficClass::Bulk, &name.as_str().into());
                 connection.tunnel(TunnelHello::Http).await.map_err(unreachable)
             }
             Peer::Node(id) => {
@@ -108,17 +111,17 @@ impl Forwarder for ServerForwarder {
 
 /// The error for a missing leader: either the cluster has none, or this server is not participating in Raft.
 fn no_leader_error(server: &Server) -> ForwardError {
-    match server.raft().out() {
+    match server.raft().unavailable_reason() {
         Some(reason) => {
             ForwardError::Unavailable { name: server.config().name.to_string(), reason: reason.to_string() }
         }
-        None => server.no_leader_cause().map_or(ForwardError::NoLeader, ForwardError::NoLeaderBecause),
+        None => server.no_leader_cause().map_or(ForwardError::NoLeader, ForwardError::NoLeaderWithReason),
     }
 }
 
 /// The forwarder of a client-only agent.
 pub struct ClientForwarder {
-    pub servers: Servers,
+    pub servers: ServerList,
     pub network: Network,
 }
 
@@ -131,9 +134,9 @@ impl Forwarder for ClientForwarder {
         self.any_server()
     }
     fn any_server(&self) -> Result<Peer, ForwardError> {
-        let none =
+        let no_server_error =
             || ForwardError::NoServer("no servers are known; see client.servers and client.server_join".to_owned());
-        self.servers.current().map(Peer::Server).ok_or_else(none)
+        self.servers.current().map(Peer::Server).ok_or_else(no_server_error)
     }
     fn server(&self, _: &str) -> Result<Peer, ForwardError> {
         self.any_server()
@@ -148,9 +151,9 @@ impl Forwarder for ClientForwarder {
         let Peer::Server(address) = peer else {
             return Err(ForwardError::NoServer(format!("{peer:?} is not a server")));
         };
-        let opened = self.network.to(address, Class::Bulk).tunnel(TunnelHello::Http).await;
+        let opened = self.network.connection(address, TrafficClass::Bulk).tunnel(TunnelHello::Http).await;
         opened.map_err(|error| {
-            self.servers.failed(address);
+            self.servers.mark_failed(address);
             ForwardError::Unreachable(error.to_string())
         })
     }
@@ -166,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_whose_log_has_ended_does_not_say_that_the_cluster_has_no_leader() {
+    async fn a_stopped_raft_node_reports_unavailable_instead_of_no_leader() {
         let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::real(1));
         let member = nomadd_raft::Server { name: "s1.global".into(), address: "127.0.0.1:4647".into() };
         let path = directory.path().join("raft");

@@ -1,6 +1,6 @@
 //! Wires this agent into the host pool: its port, its credentials, joining, and the host list.
 
-mod follow;
+mod server_discovery;
 mod store;
 mod subscription;
 
@@ -117,9 +117,9 @@ fn candidate_ports(config: &Config, previous: u16) -> (Vec<u16>, u16) {
     if let Some(port) = ports.gossip {
         return (Vec::new(), port);
     }
-    let takes_default = ports.http == DEFAULT_HTTP_PORT && ports.rpc != DEFAULT_PORT && ports.serf != DEFAULT_PORT;
+    let uses_default_port = ports.http == DEFAULT_HTTP_PORT && ports.rpc != DEFAULT_PORT && ports.serf != DEFAULT_PORT;
     let previous = Some(previous).filter(|port| ![0, DEFAULT_PORT, ports.rpc, ports.serf].contains(port));
-    (takes_default.then_some(DEFAULT_PORT).into_iter().chain(previous).collect(), 0)
+    (uses_default_port.then_some(DEFAULT_PORT).into_iter().chain(previous).collect(), 0)
 }
 
 impl Hosts {
@@ -147,12 +147,12 @@ impl Hosts {
         let Some(HostPort { sockets, advertise, store }) = port else {
             return Self { local, pool: None, server, node };
         };
-        let pool = HostPool::new(local.clone(), sockets, advertise, Timing::hosts(), runtime.clone());
+        let pool = HostPool::new(local.clone(), sockets, advertise, Timing::for_host_pool(), runtime.clone());
         let seeds = watch::Sender::default();
-        let member = Arc::new(Membership { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
-        runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&member).keep_joining());
+        let membership = Arc::new(Membership { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
+        runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&membership).join_loop());
         if let Some(server) = &server {
-            runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&member).follow_own_server(server.clone()));
+            runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&membership).sync_from_local_server(server.clone()));
         }
         if let (Some(role), Some((connection, credentials))) = (client, node.clone()) {
             let subscriber = subscription::Subscriber {
@@ -160,13 +160,13 @@ impl Hosts {
                 connection,
                 credentials,
                 network: network.clone(),
-                member: Arc::clone(&member),
-                takes_credentials: server.is_none(),
+                membership: Arc::clone(&membership),
+                accepts_credentials: server.is_none(),
             };
             runtime.tasks.spawn(TaskKind::Gossip, subscriber.run());
         }
         if let Some(servers) = client.and_then(|role| role.servers.clone()) {
-            runtime.tasks.spawn(TaskKind::Gossip, follow::run(member, servers, config.region.clone()));
+            runtime.tasks.spawn(TaskKind::Gossip, server_discovery::run(membership, servers, config.region.clone()));
         }
         Self { local, pool: Some(pool), server, node }
     }
@@ -182,7 +182,7 @@ impl Hosts {
             (None, None) => Vec::new(),
         };
         let members = self.pool.as_ref().map(HostPool::hosts).unwrap_or_default();
-        let local = self.local.host(self.pool.as_ref().map(|pool| pool.address().to_string()).unwrap_or_default());
+        let local = self.local.to_host(self.pool.as_ref().map(|pool| pool.address().to_string()).unwrap_or_default());
         merge(known_to_server, members, local)
     }
 
@@ -209,14 +209,14 @@ fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, local: Host) -> Vec
 }
 
 impl Membership {
-    async fn apply(&self, credentials: PoolCredentials) {
+    async fn apply_credentials(&self, credentials: PoolCredentials) {
         if let Err(error) = self.pool.apply(credentials).await {
             tracing::warn!("this agent does not gossip with the other hosts: {error}");
         }
     }
 
     /// Joins whenever there are new seeds, and retries while this agent is alone.
-    async fn keep_joining(self: Arc<Self>) {
+    async fn join_loop(self: Arc<Self>) {
         let mut seeds = self.seeds.subscribe();
         let mut backoff = Backoff::new(MIN_JOIN_BACKOFF, MAX_JOIN_BACKOFF).with_jitter(&self.runtime.seeds, 0.25);
         loop {
@@ -236,12 +236,12 @@ impl Membership {
     }
 
     /// Applies the local server's credentials and seeds. A server issues its own credentials.
-    async fn follow_own_server(self: Arc<Self>, server: Server) {
+    async fn sync_from_local_server(self: Arc<Self>, server: Server) {
         let mut applied = None;
         for tick in 0_u64.. {
             let credentials = issuer::refresh_credentials(&server);
             if applied.as_ref() != Some(&credentials) {
-                self.apply(credentials.clone()).await;
+                self.apply_credentials(credentials.clone()).await;
                 applied = Some(credentials);
             }
             if tick < RESEED_TICKS || tick % RESEED_TICKS == 0 {
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_agent_with_the_default_http_port_takes_the_default_gossip_port() {
+    fn default_gossip_port_is_used_only_with_the_default_http_port() {
         let candidates = |ports: &str, previous| {
             let text = format!("data_dir = \"/d\"\nbind_addr = \"10.0.0.7\"\nports {{\n{ports}\n}}\n");
             let sources = [Source { name: "a.hcl".to_owned(), text }];
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pool_knows_better_than_a_server_and_no_host_is_listed_twice() {
+    fn merge_prefers_pool_members_and_removes_duplicates() {
         let host = |id: &str, name: &str, role: &str, status: &str| Host {
             id: id.to_owned(),
             name: name.to_owned(),
@@ -283,10 +283,10 @@ mod tests {
             status: status.to_owned(),
             ..Host::default()
         };
-        let own = host("n1", "own", "server+client", "alive");
+        let local = host("n1", "own", "server+client", "alive");
         let (failed, outside) = (host("n2", "failed", "client", "failed"), host("n3", "behind-nat", "client", "alive"));
         let known_to_server =
             vec![host("s1", "own", "server", "alive"), host("n2", "failed", "client", "alive"), outside.clone()];
-        assert_eq!(merge(known_to_server, vec![failed.clone()], own.clone()), [outside, failed, own]);
+        assert_eq!(merge(known_to_server, vec![failed.clone()], local.clone()), [outside, failed, local]);
     }
 }

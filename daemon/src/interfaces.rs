@@ -19,10 +19,10 @@ pub fn read() -> Interfaces {
             addresses: Vec::new(),
             up: entry.flags.contains(InterfaceFlags::IFF_UP),
             loopback: entry.flags.contains(InterfaceFlags::IFF_LOOPBACK),
-            inner: is_inner(&Path::new("/sys/class/net").join(&entry.interface_name)),
+            is_virtual_bridge: is_internal_bridge(&Path::new("/sys/class/net").join(&entry.interface_name)),
         });
-        let address = entry.address.as_ref().and_then(address_of);
-        let prefix = entry.netmask.as_ref().and_then(address_of).map_or(0, prefix_length);
+        let address = entry.address.as_ref().and_then(to_ip_addr);
+        let prefix = entry.netmask.as_ref().and_then(to_ip_addr).map_or(0, prefix_length);
         if let Some(address) = address {
             interface.addresses.push((address, prefix));
         }
@@ -30,7 +30,7 @@ pub fn read() -> Interfaces {
     Interfaces(interfaces.into_values().collect())
 }
 
-fn address_of(storage: &nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
+fn to_ip_addr(storage: &nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
     match (storage.as_sockaddr_in(), storage.as_sockaddr_in6()) {
         (Some(v4), _) => Some(IpAddr::V4(v4.ip())),
         (_, Some(v6)) => Some(IpAddr::V6(v6.ip())),
@@ -47,15 +47,15 @@ fn prefix_length(mask: IpAddr) -> u8 {
 }
 
 /// Whether an interface is a bridge that is not backed by a physical device, such as docker0 or nomadd's own bridge.
-fn is_inner(interface: &Path) -> bool {
+fn is_internal_bridge(interface: &Path) -> bool {
     interface.join("bridge").exists() && !has_device(interface)
 }
 
 /// Whether an interface is a physical device or is stacked on one, as bonds and VLANs are.
 fn has_device(interface: &Path) -> bool {
     let is_lower = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("lower_");
-    let mut below = std::fs::read_dir(interface).into_iter().flatten().flatten().filter(is_lower);
-    interface.join("device").exists() || below.any(|entry| has_device(&entry.path()))
+    let mut lower_links = std::fs::read_dir(interface).into_iter().flatten().flatten().filter(is_lower);
+    interface.join("device").exists() || lower_links.any(|entry| has_device(&entry.path()))
 }
 
 /// The interfaces with a default route, from the kernel's table.
@@ -85,10 +85,14 @@ mod tests {
         for path in ["docker0/bridge", "veth1", "br0/bridge", "bond0", "eth0/device"] {
             create_dir_all(path_of(path)).unwrap();
         }
-        for (above, below) in [("docker0", "veth1"), ("br0", "bond0"), ("bond0", "eth0")] {
-            symlink(path_of(below), path_of(above).join(format!("lower_{below}"))).unwrap();
+        for (upper, lower) in [("docker0", "veth1"), ("br0", "bond0"), ("bond0", "eth0")] {
+            symlink(path_of(lower), path_of(upper).join(format!("lower_{lower}"))).unwrap();
         }
-        assert!(is_inner(&path_of("docker0")));
-        assert!(!is_inner(&path_of("br0")) && !is_inner(&path_of("eth0")) && !is_inner(&path_of("veth1")));
+        assert!(is_internal_bridge(&path_of("docker0")));
+        assert!(
+            !is_internal_bridge(&path_of("br0"))
+                && !is_internal_bridge(&path_of("eth0"))
+                && !is_internal_bridge(&path_of("veth1"))
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use nomadd_client::servers::Servers;
+use nomadd_client::servers::ServerList;
 use nomadd_config::Join;
 use nomadd_fs::Durability;
 use nomadd_gossip::{Gossip, JoinReport, Status};
@@ -22,13 +22,13 @@ const FAST_RETRIES: u64 = 15;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Expands the configured addresses: runs `exec:` commands, and adds the default port where there is none.
-pub async fn addresses(configured_addresses: &[String], port: u16) -> anyhow::Result<Vec<String>> {
+pub async fn resolve_addresses(configured_addresses: &[String], port: u16) -> anyhow::Result<Vec<String>> {
     let (mut found, mut last_error) = (Vec::new(), None);
     for text in configured_addresses {
         match text.strip_prefix("exec:").or_else(|| text.strip_prefix("exec=")) {
             None => found.push(with_port(text, port)),
-            Some(command) => match printed(command).await {
-                Ok(printed) => found.extend(printed.split_whitespace().map(|address| with_port(address, port))),
+            Some(command) => match command_output(command).await {
+                Ok(output) => found.extend(output.split_whitespace().map(|address| with_port(address, port))),
                 Err(error) => last_error = Some(error.context(format!("cannot get addresses from {text:?}"))),
             },
         }
@@ -43,7 +43,7 @@ pub async fn addresses(configured_addresses: &[String], port: u16) -> anyhow::Re
     }
 }
 
-async fn printed(command: &str) -> anyhow::Result<String> {
+async fn command_output(command: &str) -> anyhow::Result<String> {
     let run = tokio::process::Command::new("/bin/sh").args(["-c", command]).kill_on_drop(true).output();
     let output = tokio::time::timeout(COMMAND_TIMEOUT, run)
         .await
@@ -60,19 +60,23 @@ pub fn with_port(address: &str, port: u16) -> String {
         return std::net::SocketAddr::new(ip, port).to_string();
     }
     match address.rsplit_once(':') {
-        Some((_, given)) if given.parse::<u16>().is_ok() => address.to_owned(),
+        Some((_, suffix)) if suffix.parse::<u16>().is_ok() => address.to_owned(),
         _ => format!("{address}:{port}"),
     }
 }
 
 /// Joins `start_join` once. Reaching no server is an error, unless the list names this server, which may be the first
 /// to start.
-pub async fn start(gossip: &Gossip, join: &Join, port: u16) -> anyhow::Result<()> {
+pub async fn start_join(gossip: &Gossip, join: &Join, port: u16) -> anyhow::Result<()> {
     if join.start.is_empty() {
         return Ok(());
     }
-    let report = gossip.join(&addresses(&join.start, port).await?).await;
-    anyhow::ensure!(report.joined > 0 || report.own, "cannot join any server in start_join: {}", reasons(&report));
+    let report = gossip.join(&resolve_addresses(&join.start, port).await?).await;
+    anyhow::ensure!(
+        report.joined > 0 || report.includes_local,
+        "cannot join any server in start_join: {}",
+        failure_reasons(&report)
+    );
     log_joined(&report);
     Ok(())
 }
@@ -84,19 +88,19 @@ fn log_joined(report: &JoinReport) {
 }
 
 /// Makes one join attempt. Reaching no server is an error.
-pub async fn once(gossip: &Gossip, configured_addresses: &[String], port: u16) -> anyhow::Result<()> {
-    let report = gossip.join(&addresses(configured_addresses, port).await?).await;
+pub async fn join_once(gossip: &Gossip, configured_addresses: &[String], port: u16) -> anyhow::Result<()> {
+    let report = gossip.join(&resolve_addresses(configured_addresses, port).await?).await;
     // If every server lists the same first server, that server joins nobody itself: the others join it.
     let has_peers = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
-    anyhow::ensure!(report.joined > 0 || has_peers, reasons(&report));
+    anyhow::ensure!(report.joined > 0 || has_peers, failure_reasons(&report));
     log_joined(&report);
     Ok(())
 }
 
 /// Describes why no server was joined.
-fn reasons(report: &JoinReport) -> String {
+fn failure_reasons(report: &JoinReport) -> String {
     if report.errors.is_empty() {
-        let reason = match report.own {
+        let reason = match report.includes_local {
             true => "the list names only this server; add the addresses of the others",
             false => "the list has no addresses",
         };
@@ -107,18 +111,18 @@ fn reasons(report: &JoinReport) -> String {
 }
 
 /// Retries `retry_join` in a background task until a server responds or `retry_max` is reached.
-pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Runtime) {
+pub fn spawn_retry_join(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Runtime) {
     if join.retry.is_empty() {
         return;
     }
     let (tasks, runtime) = (runtime.tasks.clone(), runtime.clone());
     tasks.spawn(TaskKind::Background, async move {
         let attempt = || async {
-            let joined = once(&gossip, &join.retry, port).await;
+            let result = join_once(&gossip, &join.retry, port).await;
             if let Some(cluster) = server.cluster() {
-                cluster.note_join_failure(joined.as_ref().err().map(|error| nomadd_text::error_chain(&**error)));
+                cluster.record_join_failure(result.as_ref().err().map(|error| nomadd_text::error_chain(&**error)));
             }
-            joined
+            result
         };
         retry_until_joined(&join, FAST_RETRIES, &runtime, attempt).await;
     });
@@ -126,12 +130,12 @@ pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Ru
 
 /// Fills a client's server list in a background task. While no server responds, `exec:` commands are run again, since
 /// their output may change. Servers that responded are saved to a file for the next start.
-pub fn find(
-    servers: Servers,
+pub fn spawn_server_discovery(
+    servers: ServerList,
     configured_addresses: Vec<String>,
     mut join: Join,
     port: u16,
-    saved: PathBuf,
+    saved_path: PathBuf,
     runtime: &Runtime,
 ) {
     if configured_addresses.is_empty() {
@@ -139,25 +143,26 @@ pub fn find(
         return;
     }
     let (tasks, runtime) = (runtime.tasks.clone(), runtime.clone());
-    let previous = saved_servers(&saved, &configured_addresses);
+    let previous = saved_servers(&saved_path, &configured_addresses);
     tasks.spawn(TaskKind::Background, async move {
-        let (mut answering, mut last_saved) = (servers.answering(), Vec::new());
+        let (mut reachable, mut last_saved) = (servers.watch_responding(), Vec::new());
         loop {
             retry_until_joined(&join, 0, &runtime, || try_servers(&servers, &configured_addresses, port, &previous))
                 .await;
             // Once a node has joined, it retries forever.
             join.retry_max = 0;
-            while *answering.borrow_and_update() {
+            while *reachable.borrow_and_update() {
                 let mut current = servers.addresses();
                 current.sort();
                 if current != last_saved {
-                    let (path, text) = (saved.clone(), format!("{configured_addresses:?}\n{}\n", current.join("\n")));
+                    let (path, text) =
+                        (saved_path.clone(), format!("{configured_addresses:?}\n{}\n", current.join("\n")));
                     // If the write fails, the next start uses only the configured addresses.
                     let write = move || nomadd_fs::write_atomic(path, text.as_bytes(), 0o600, Durability::Unsynced);
                     drop(runtime.pool.run(write).await);
                     last_saved = current;
                 }
-                if answering.changed().await.is_err() {
+                if reachable.changed().await.is_err() {
                     return;
                 }
             }
@@ -167,8 +172,8 @@ pub fn find(
 }
 
 /// The servers that an earlier run saved for the same configured addresses.
-fn saved_servers(saved: &Path, configured_addresses: &[String]) -> Vec<String> {
-    let text = nomadd_fs::read_text(saved, MAX_STATE_FILE_BYTES).unwrap_or_default();
+fn saved_servers(path: &Path, configured_addresses: &[String]) -> Vec<String> {
+    let text = nomadd_fs::read_text(path, MAX_STATE_FILE_BYTES).unwrap_or_default();
     let found = text.strip_prefix(&format!("{configured_addresses:?}\n")).unwrap_or_default();
     found.lines().map(str::to_owned).collect()
 }
@@ -176,26 +181,27 @@ fn saved_servers(saved: &Path, configured_addresses: &[String]) -> Vec<String> {
 /// Tries the configured addresses, unless a server already responds, and then the saved ones. The configured names may
 /// not resolve if the DNS server is a job that has yet to start, as after a power cut.
 async fn try_servers(
-    servers: &Servers,
+    servers: &ServerList,
     configured_addresses: &[String],
     port: u16,
     saved: &[String],
 ) -> anyhow::Result<()> {
-    let mut answering = servers.answering();
-    if *answering.borrow() {
+    let mut reachable = servers.watch_responding();
+    if *reachable.borrow() {
         return Ok(());
     }
-    let resolved = addresses(configured_addresses, port).await;
-    let mut known: Vec<String> = Vec::new();
+    let resolved = resolve_addresses(configured_addresses, port).await;
+    let mut candidates: Vec<String> = Vec::new();
     for batch in [resolved.as_deref().unwrap_or_default(), saved] {
-        let new: Vec<String> = batch.iter().filter(|address| !known.contains(address)).cloned().collect();
+        let new: Vec<String> = batch.iter().filter(|address| !candidates.contains(address)).cloned().collect();
         if new.is_empty() {
             continue;
         }
-        known.extend(new);
-        servers.configure(known.clone());
-        let answered = tokio::time::timeout(RESPONSE_TIMEOUT, answering.wait_for(|answers| *answers)).await.is_ok();
-        if answered {
+        candidates.extend(new);
+        servers.set_configured(candidates.clone());
+        let responded =
+            tokio::time::timeout(RESPONSE_TIMEOUT, reachable.wait_for(|is_reachable| *is_reachable)).await.is_ok();
+        if responded {
             return Ok(());
         }
     }
@@ -212,12 +218,12 @@ where
     while let Err(error) = attempt().await {
         let reason = format!("{error:#}");
         failed += 1;
-        let Some(pause) = retry_delay(failed, fast_retries, join) else {
+        let Some(delay) = retry_delay(failed, fast_retries, join) else {
             tracing::error!(failed, %reason, "cannot join a server and retry_max is reached; the agent is stopping");
             return runtime.tasks.fail();
         };
-        tracing::warn!(%reason, pause = pause.as_secs_f64(), "cannot join a server; retrying");
-        tokio::time::sleep(pause + runtime.seeds.jitter(pause / 8)).await;
+        tracing::warn!(%reason, pause = delay.as_secs_f64(), "cannot join a server; retrying");
+        tokio::time::sleep(delay + runtime.seeds.jitter(delay / 8)).await;
     }
 }
 
@@ -244,8 +250,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_added_where_there_is_none() {
-        for (configured_addresses, expected) in [
+    fn adds_the_default_port_if_missing() {
+        for (address, expected) in [
             ("10.0.0.1", "10.0.0.1:4648"),
             ("10.0.0.1:7", "10.0.0.1:7"),
             ("host", "host:4648"),
@@ -254,17 +260,17 @@ mod tests {
             ("[::1]", "[::1]:4648"),
             ("[::1]:9", "[::1]:9"),
         ] {
-            assert_eq!(with_port(configured_addresses, 4648), expected);
+            assert_eq!(with_port(address, 4648), expected);
         }
     }
 
     #[test]
-    fn fast_retries_do_not_count_for_retry_max() {
+    fn fast_retries_do_not_count_toward_retry_max() {
         let join = Join { retry_max: 3, retry_interval: nomadd_model::Duration::from_secs(15), ..Join::default() };
-        let pauses = |fast_retries| -> Vec<u64> {
-            (1..).map_while(|failed| retry_delay(failed, fast_retries, &join)).map(|pause| pause.as_secs()).collect()
+        let delays = |fast_retries| -> Vec<u64> {
+            (1..).map_while(|failed| retry_delay(failed, fast_retries, &join)).map(|delay| delay.as_secs()).collect()
         };
-        assert_eq!((pauses(0), pauses(2)), (vec![15, 15, 15], vec![1, 1, 15, 15, 15]));
+        assert_eq!((delays(0), delays(2)), (vec![15, 15, 15], vec![1, 1, 15, 15, 15]));
         assert_eq!(retry_delay(1_000_000, 2, &Join { retry_max: 0, ..join }), Some(Duration::from_secs(15)));
     }
 
@@ -297,47 +303,55 @@ mod tests {
     #[tokio::test]
     async fn a_client_reruns_its_command_until_a_server_responds() {
         let directory = tempfile::tempdir().unwrap();
-        let printed = directory.path().join("servers");
+        let servers_file = directory.path().join("servers");
         let runtime = Runtime::real(1);
-        let servers = Servers::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
+        let servers = ServerList::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
         let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
         let saved = directory.path().join("kept");
-        find(servers.clone(), vec![format!("exec:cat {}", printed.display())], join, 7, saved, &runtime);
+        spawn_server_discovery(
+            servers.clone(),
+            vec![format!("exec:cat {}", servers_file.display())],
+            join,
+            7,
+            saved,
+            &runtime,
+        );
         // The command fails a few times before it prints the servers.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        std::fs::write(&printed, "b").unwrap();
-        servers.answering().wait_for(|answers| *answers).await.unwrap();
+        std::fs::write(&servers_file, "b").unwrap();
+        servers.watch_responding().wait_for(|is_reachable| *is_reachable).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_client_falls_back_to_its_saved_servers() {
         let directory = tempfile::tempdir().unwrap();
-        let [printed, saved] = ["printed", "kept"].map(|name| directory.path().join(name));
-        std::fs::write(&printed, "b").unwrap();
-        let configured_addresses = vec![format!("exec:cat {}", printed.display())];
+        let [servers_file, saved] = ["printed", "kept"].map(|name| directory.path().join(name));
+        std::fs::write(&servers_file, "b").unwrap();
+        let configured_addresses = vec![format!("exec:cat {}", servers_file.display())];
         let start = || {
             let runtime = Runtime::real(1);
-            let servers = Servers::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
+            let servers = ServerList::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
             let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
-            find(servers.clone(), configured_addresses.clone(), join, 7, saved.clone(), &runtime);
-            servers.answering()
+            spawn_server_discovery(servers.clone(), configured_addresses.clone(), join, 7, saved.clone(), &runtime);
+            servers.watch_responding()
         };
         let _first = start();
         while saved_servers(&saved, &configured_addresses).is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        std::fs::remove_file(&printed).unwrap();
-        let mut answering = start();
-        let answered = tokio::time::timeout(Duration::from_secs(60), answering.wait_for(|answers| *answers)).await;
-        assert!(answered.is_ok());
+        std::fs::remove_file(&servers_file).unwrap();
+        let mut reachable = start();
+        let responded =
+            tokio::time::timeout(Duration::from_secs(60), reachable.wait_for(|is_reachable| *is_reachable)).await;
+        assert!(responded.is_ok());
         assert!(saved_servers(&saved, &["other".into()]).is_empty(), "servers saved for other addresses are ignored");
     }
 
     #[tokio::test]
-    async fn a_command_prints_addresses_and_one_that_fails_says_why() {
-        let found = addresses(&["a".into(), "exec:printf '10.0.0.1\\n10.0.0.2:9\\n'".into()], 7).await.unwrap();
+    async fn exec_command_yields_addresses_or_reports_its_stderr() {
+        let found = resolve_addresses(&["a".into(), "exec:printf '10.0.0.1\\n10.0.0.2:9\\n'".into()], 7).await.unwrap();
         assert_eq!(found, ["a:7", "10.0.0.1:7", "10.0.0.2:9"]);
-        let error = addresses(&["exec:echo no network >&2; exit 3".into()], 7).await.unwrap_err();
+        let error = resolve_addresses(&["exec:echo no network >&2; exit 3".into()], 7).await.unwrap_err();
         assert!(format!("{error:#}").contains("no network"), "{error:#}");
     }
 }

@@ -44,16 +44,16 @@ fn main() -> ExitCode {
     match program.file_name().and_then(|name| name.to_str()) {
         Some("nomadctl" | "nomad") => nomadctl::main(),
         Some("nomadd-image") => nomadd_image::main(),
-        Some(nomadd_template::worker::PROGRAM_NAME) => nomadd_template::worker::main(sockaddr),
-        _ => agent(),
+        Some(nomadd_template::worker::PROGRAM_NAME) => nomadd_template::worker::main(expand_sockaddr),
+        _ => run_agent_cli(),
     }
 }
 
-fn sockaddr(template: &str) -> Result<String, String> {
+fn expand_sockaddr(template: &str) -> Result<String, String> {
     nomadd_config::address::expand(template, &interfaces::read())
 }
 
-fn agent() -> ExitCode {
+fn run_agent_cli() -> ExitCode {
     nomadd_template::worker::declare_available();
     nomadd_driver::declare_image_helper_built_in();
     let arguments = match std::env::args_os().skip(1).map(OsString::into_string).collect::<Result<Vec<_>, _>>() {
@@ -78,7 +78,7 @@ fn agent() -> ExitCode {
         }
         Err(usage) => {
             eprintln!("{usage}");
-            ExitCode::from(usage.code())
+            ExitCode::from(usage.exit_code())
         }
     }
 }

@@ -12,7 +12,7 @@ use metrics_util::registry::{Registry, Storage};
 use nomadd_http::Gauge as SampledGauge;
 use nomadd_model::{GaugeValue, MetricsSummary, SampledValue, Time};
 
-use distribution::{Distribution, INTERVAL};
+use distribution::{Distribution, INTERVAL_SECS};
 
 /// The quantiles of each histogram, as Nomad's.
 const QUANTILES: [(f64, &str); 3] = [(0.5, "0.5"), (0.9, "0.9"), (0.99, "0.99")];
@@ -54,7 +54,7 @@ impl HistogramFn for SharedDistribution {
 fn current_interval() -> u64 {
     // The coarse clock is a few milliseconds off but cheap, and this runs for every sample.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
-    now.tv_sec.unsigned_abs() / INTERVAL
+    now.tv_sec.unsigned_abs() / INTERVAL_SECS
 }
 
 impl MetricsRecorder {
@@ -63,7 +63,7 @@ impl MetricsRecorder {
     pub fn install() -> Self {
         let recorder = Self(Arc::new(Registry::new(AggregateStorage)));
         // Fails only when one is installed already (tests).
-        let _second = metrics::set_global_recorder(recorder.clone());
+        let _already_installed = metrics::set_global_recorder(recorder.clone());
         recorder
     }
 
@@ -109,7 +109,7 @@ impl MetricsRecorder {
         });
         let current_interval = current_interval();
         let samples = self.distributions().into_iter().filter_map(|(key, distribution)| {
-            let newest = distribution.newest(current_interval)?;
+            let newest = distribution.reported_interval(current_interval)?;
             Some(SampledValue {
                 name: key.name().to_owned(),
                 display_labels: label_map(key_labels(&key)),
@@ -119,8 +119,8 @@ impl MetricsRecorder {
                 min: newest.min(),
                 max: newest.max(),
                 // The sum per second, as Nomad reports it.
-                rate: newest.sum() / INTERVAL as f64,
-                stddev: newest.deviation(),
+                rate: newest.sum() / INTERVAL_SECS as f64,
+                stddev: newest.stddev(),
             })
         });
         MetricsSummary {
@@ -166,7 +166,9 @@ impl MetricsRecorder {
             write_header(&mut text, &name, "summary");
             for (quantile, quantile_label) in QUANTILES {
                 // Prometheus' client libraries report NaN if there are no recent samples.
-                let value = distribution.newest(current_interval).map_or(f64::NAN, |newest| newest.quantile(quantile));
+                let value = distribution
+                    .reported_interval(current_interval)
+                    .map_or(f64::NAN, |newest| newest.quantile(quantile));
                 let labels = prometheus_labels(key_labels(&key).chain([("quantile", quantile_label)]));
                 let _infallible = writeln!(text, "{name}{labels} {value}");
             }
@@ -185,12 +187,12 @@ fn gauge_labels(gauge: &SampledGauge) -> impl Iterator<Item = (&str, &str)> {
     gauge.labels.iter().map(|(name, value)| (*name, value.as_str()))
 }
 /// The name of this host, which all labels carry.
-fn host() -> &'static str {
+fn hostname() -> &'static str {
     static HOST: OnceLock<String> = OnceLock::new();
     HOST.get_or_init(|| rustix::system::uname().nodename().to_string_lossy().into_owned())
 }
 fn label_map<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<String, String> {
-    labels.chain([("host", host())]).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    labels.chain([("host", hostname())]).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 fn prometheus_name(name: &str) -> String {
     name.replace(['.', '-', ' '], "_")
@@ -203,7 +205,7 @@ fn prometheus_labels<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> St
             value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
         )
     };
-    format!("{{{}}}", labels.chain([("host", host())]).map(label).collect::<Vec<_>>().join(","))
+    format!("{{{}}}", labels.chain([("host", hostname())]).map(label).collect::<Vec<_>>().join(","))
 }
 
 impl Recorder for MetricsRecorder {
@@ -241,7 +243,7 @@ mod tests {
         let sample = &summary.samples[0];
         assert_eq!((sample.count, sample.sum, sample.min, sample.max, sample.mean), (3, 12.0, 2.0, 6.0, 4.0));
         assert_eq!((sample.rate, sample.stddev), (1.2, 2.0));
-        let (text, host) = (recorder.prometheus(&[]), host());
+        let (text, host) = (recorder.prometheus(&[]), hostname());
         for line in [
             "# TYPE nomad_test summary".to_owned(),
             format!("nomad_test{{quantile=\"0.99\",host=\"{host}\"}} 6"),
@@ -255,16 +257,17 @@ mod tests {
     #[test]
     fn sampled_gauges_are_grouped_by_name() {
         let recorder = MetricsRecorder(Arc::new(Registry::new(AggregateStorage)));
-        let read = |name, job: &str, value| SampledGauge { name, labels: Arc::new(vec![("job", job.into())]), value };
-        let read = [read("nomad.b", "x", 1.0), read("nomad.a", "x", 2.0), read("nomad.b", "y\"", 3.0)];
-        let host = host();
+        let sampled =
+            |name, job: &str, value| SampledGauge { name, labels: Arc::new(vec![("job", job.into())]), value };
+        let sampled = [sampled("nomad.b", "x", 1.0), sampled("nomad.a", "x", 2.0), sampled("nomad.b", "y\"", 3.0)];
+        let host = hostname();
         let expected = format!(
             "# HELP nomad_a nomad_a\n# TYPE nomad_a gauge\nnomad_a{{job=\"x\",host=\"{host}\"}} 2\n\
              # HELP nomad_b nomad_b\n# TYPE nomad_b gauge\nnomad_b{{job=\"x\",host=\"{host}\"}} 1\n\
              nomad_b{{job=\"y\\\"\",host=\"{host}\"}} 3\n"
         );
-        assert_eq!(recorder.prometheus(&read), expected);
-        let gauges = recorder.summary(Time(0), &read).gauges;
+        assert_eq!(recorder.prometheus(&sampled), expected);
+        let gauges = recorder.summary(Time(0), &sampled).gauges;
         assert_eq!((gauges.len(), gauges[0].display_labels["job"].as_str()), (3, "x"));
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use async_trait::async_trait;
 use nomadd_config::{Config, Tls, TlsVersion};
-use nomadd_http::Encryption;
+use nomadd_http::TlsProvider;
 use nomadd_rpc::{
-    Class, Connection, Dial, Https, HttpsClients, Limits, MinTlsVersion, Network, NetworkConfig, Reachability, Role,
-    TlsFiles, TlsRules, Upgrade,
+    Connection, Dial, Https, HttpsClientAuth, Limits, MinTlsVersion, Network, NetworkConfig, Reachability, Role,
+    TlsFiles, TlsPolicy, TrafficClass, UpgradeMode,
 };
 use nomadd_runtime::Runtime;
 
@@ -25,10 +25,10 @@ impl std::fmt::Debug for Security {
 #[async_trait]
 impl Dial for Dialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
-        self.0.to(address, Class::Calls)
+        self.0.connection(address, TrafficClass::Calls)
     }
     fn dial_region(&self, address: &str, region: &nomadd_model::Text) -> Arc<dyn Connection> {
-        self.0.to_region(address, Class::Calls, region)
+        self.0.connection_to_region(address, TrafficClass::Calls, region)
     }
     async fn probe(&self, address: &str) -> Reachability {
         self.0.probe(address).await
@@ -36,8 +36,8 @@ impl Dial for Dialer {
 }
 
 impl nomadd_raft::Peers for Dialer {
-    fn to(&self, server: &nomadd_raft::Server, bulk: bool) -> Arc<dyn Connection> {
-        self.0.to(&server.address, if bulk { Class::Bulk } else { Class::Raft })
+    fn connection(&self, server: &nomadd_raft::Server, bulk: bool) -> Arc<dyn Connection> {
+        self.0.connection(&server.address, if bulk { TrafficClass::Bulk } else { TrafficClass::Raft })
     }
 }
 
@@ -49,35 +49,35 @@ pub struct Security {
     https: Option<Arc<Https>>,
 }
 
-fn files(tls: &Tls) -> Option<TlsFiles> {
+fn tls_files(tls: &Tls) -> Option<TlsFiles> {
     let min_version = match tls.min_version {
         TlsVersion::V12 => MinTlsVersion::Tls12,
         TlsVersion::V13 => MinTlsVersion::Tls13,
     };
     let suites = tls.cipher_suites.iter().map(|name| (*name).to_owned()).collect();
     let (ca, cert, key) = (tls.ca_file.clone()?, tls.cert_file.clone()?, tls.key_file.clone()?);
-    Some(TlsFiles { ca, cert, key, rules: TlsRules { min_version, suites } })
+    Some(TlsFiles { ca, cert, key, policy: TlsPolicy { min_version, suites } })
 }
 
 impl Security {
     /// Reads the certificates that the configuration names.
     pub fn new(config: &Config, runtime: &Runtime) -> anyhow::Result<Self> {
         let tls = &config.tls;
-        let files = files(tls);
+        let files = tls_files(tls);
         let network = NetworkConfig {
             role: if config.server.enabled { Role::Server } else { Role::Client },
             tls: files.clone().filter(|_| tls.rpc),
             verify_server_hostname: tls.verify_server_hostname,
-            upgrade: if tls.rpc_upgrade_mode { Upgrade::Mixed } else { Upgrade::Strict },
+            upgrade_mode: if tls.rpc_upgrade_mode { UpgradeMode::Mixed } else { UpgradeMode::Strict },
             limits: Limits {
-                handshake: config.limits.rpc_handshake.to_std(),
-                connections_per_address: config.limits.rpc_connections,
+                handshake_timeout: config.limits.rpc_handshake_timeout.to_std(),
+                max_connections_per_address: config.limits.rpc_max_conns_per_client,
                 ..Limits::default()
             },
-            ..NetworkConfig::plain(config.region.as_str())
+            ..NetworkConfig::plaintext(config.region.as_str())
         };
         let network = Network::new(network, runtime.clone()).context("cannot use the certificates of the tls block")?;
-        let clients = if tls.verify_https_client { HttpsClients::Verified } else { HttpsClients::Anyone };
+        let clients = if tls.verify_https_client { HttpsClientAuth::Required } else { HttpsClientAuth::Disabled };
         let https = match files.filter(|_| tls.http) {
             Some(files) => {
                 Some(Arc::new(Https::new(&files, clients).context("cannot use the certificates of the tls block")?))
@@ -88,14 +88,14 @@ impl Security {
     }
 
     /// The TLS settings for the HTTP listeners; `None` for plain HTTP.
-    pub fn encryption(&self) -> Option<Encryption> {
+    pub fn https_config(&self) -> Option<TlsProvider> {
         let https = Arc::clone(self.https.as_ref()?);
         Some(Arc::new(move || https.config()))
     }
 
     /// Reloads the certificates. If a set is invalid, the old one stays in use.
     pub fn reload(&self, tls: &Tls) -> anyhow::Result<()> {
-        let Some(files) = files(tls) else {
+        let Some(files) = tls_files(tls) else {
             anyhow::ensure!(
                 !tls.rpc && !tls.http,
                 "ca_file, cert_file or key_file is no longer set; disabling TLS needs a restart of the agent"
@@ -115,11 +115,11 @@ impl Security {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_configuration_knows_exactly_the_suites_that_there_are() {
+    fn configurable_cipher_suites_match_the_supported_ones() {
         let mut supported = nomadd_rpc::cipher_suites();
         supported.sort();
-        let mut known = nomadd_config::CIPHER_SUITES.to_vec();
-        known.sort_unstable();
-        assert_eq!(known, supported);
+        let mut configurable = nomadd_config::CIPHER_SUITES.to_vec();
+        configurable.sort_unstable();
+        assert_eq!(configurable, supported);
     }
 }

@@ -22,11 +22,11 @@ const RELOADABLE_KEYS: [&str; 7] = [
 ];
 
 /// The state needed to reload the configuration.
-pub struct Reload {
+pub struct Reloader {
     /// The files and flags to load.
     pub options: Options,
     /// The raw configuration at start-up.
-    pub written: RawConfig,
+    pub initial_raw: RawConfig,
     /// The configuration in use.
     pub config: Config,
     /// The agent's log.
@@ -37,11 +37,11 @@ pub struct Reload {
     pub client: Option<Client>,
 }
 
-impl Reload {
+impl Reloader {
     /// Reloads the configuration. An invalid part is logged and keeps its old value.
     pub async fn run(&self) {
         agent::print_line(format_args!("==> Reloading configuration..."));
-        let loaded = match agent::configure(&self.options, &interfaces::read()) {
+        let loaded = match agent::load_config(&self.options, &interfaces::read()) {
             Ok(loaded) => loaded,
             Err(problems) => {
                 return tracing::error!("cannot reload the configuration; keeping the old one: {problems}");
@@ -70,7 +70,7 @@ impl Reload {
         self.log.set_level(level);
         // A server that started with a key has written its keyring.
         let has_keyring = !self.config.server.encrypt.0.is_empty();
-        let pending_restart = needing_restart(self.written.differences(&loaded.written), has_keyring);
+        let pending_restart = keys_needing_restart(self.initial_raw.differences(&loaded.raw), has_keyring);
         if !pending_restart.is_empty() {
             tracing::warn!("these keys have changed and need a restart of the agent: {}", pending_restart.join(", "));
         }
@@ -80,7 +80,7 @@ impl Reload {
 
 /// The changed keys that need a restart. `server.encrypt` is excluded if there is a gossip keyring, which overrides it
 /// even after a restart.
-fn needing_restart(mut changed: Vec<String>, has_keyring: bool) -> Vec<String> {
+fn keys_needing_restart(mut changed: Vec<String>, has_keyring: bool) -> Vec<String> {
     let is_reloadable = |key: &str| {
         RELOADABLE_KEYS
             .iter()
@@ -97,14 +97,14 @@ mod tests {
     #[test]
     fn only_keys_that_are_not_reloadable_need_a_restart() {
         let changed = ["log_level", "log_json", "client.host_volume.data.path", "client.host_volumes_dir", "tls.rpc"];
-        let pending_restart = needing_restart(changed.map(str::to_owned).to_vec(), false);
+        let pending_restart = keys_needing_restart(changed.map(str::to_owned).to_vec(), false);
         assert_eq!(pending_restart, ["log_json", "client.host_volumes_dir", "tls.rpc"]);
     }
 
     #[test]
     fn the_gossip_key_needs_a_restart_only_without_a_keyring() {
         let changed = vec!["server.encrypt".to_owned()];
-        assert_eq!(needing_restart(changed.clone(), false), ["server.encrypt"]);
-        assert!(needing_restart(changed, true).is_empty());
+        assert_eq!(keys_needing_restart(changed.clone(), false), ["server.encrypt"]);
+        assert!(keys_needing_restart(changed, true).is_empty());
     }
 }

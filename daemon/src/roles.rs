@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use nomadd_client::servers::Servers;
+use nomadd_client::servers::ServerList;
 use nomadd_client::{Client, ClientConfig};
 use nomadd_config::{Config, Mode};
 use nomadd_gossip::hosts::ADDRESS_TAG;
 use nomadd_gossip::{Gossip, Keyring, Timing};
 use nomadd_model::Text;
-use nomadd_raft::{Bootstrap, Durability, Raft, Recovered};
+use nomadd_raft::{Bootstrap, Durability, Raft, RecoveryInfo};
 use nomadd_rpc::{Connection, Dial, InProcess, Network, RpcListener};
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_server::cluster::Cluster;
@@ -45,10 +45,10 @@ const FAILOVER_DELAY: Duration = Duration::from_secs(3);
 pub struct ServerRole {
     pub server: Server,
     pub raft: Raft,
-    pub recovered: Recovered,
+    pub recovered: RecoveryInfo,
     /// The RPC service for other agents.
     pub rpc_service: RpcService,
-    pub gossip: Option<Gossip>,
+    pub start_gossip: Option<Gossip>,
     pub encrypted: bool,
 }
 
@@ -71,55 +71,62 @@ impl ServerRole {
         let join_addresses = [&config.server.join.start[..], &config.server.join.retry[..]].concat();
         // A server with join addresses tries them before it bootstraps, because a cluster may exist there.
         let joins_first = !join_addresses.is_empty() && config.mode != Mode::Development;
-        let alone = config.server.bootstrap_expect == 1;
-        raft_config.bootstrap = if alone && !joins_first { Bootstrap::Alone } else { Bootstrap::Wait };
-        raft_config.commands = commands();
-        component_config::raft_limits(config, &mut raft_config.limits);
+        let is_single_server = config.server.bootstrap_expect == 1;
+        raft_config.bootstrap =
+            if is_single_server && !joins_first { Bootstrap::SingleServer } else { Bootstrap::Wait };
+        raft_config.command_set = supported_command_set();
+        component_config::apply_raft_limits(config, &mut raft_config.limits);
         let (raft, recovered) = Raft::open(raft_config).await.context("cannot open the Raft log")?;
         // Bind after opening the log, so that a second agent on the same data directory gets the clearer error.
         let listeners = listen(config).await?;
         let id = raft.id().to_string();
         let mut server_config = component_config::server(config, name, &id, dirs.server.clone());
-        server_config.dial = Some(dialer);
+        server_config.dialer = Some(dialer);
         let server = Server::start(server_config, raft.clone(), runtime.clone()).context("cannot start the server")?;
         let rpc_service = RpcService::new(server.clone());
         for listener in listeners {
             listener.serve(network, Arc::new(rpc_service.clone()), runtime);
         }
-        let keyring = keyring(config, &dirs.server)?;
+        let keyring = load_gossip_keyring(config, &dirs.server)?;
         let encrypted = keyring.is_some();
         let gossip = if config.mode == Mode::Development {
             None
         } else {
-            let mut tags = component_config::tags(config, &id);
+            let mut tags = component_config::gossip_tags(config, &id);
             tags.extend(host_address.map(|address| (ADDRESS_TAG.into(), address.to_string().into())));
-            Some(gossip(config, name, tags, dirs, keyring, runtime).await?)
+            Some(start_gossip(config, name, tags, dirs, keyring, runtime).await?)
         };
         if let Some(gossip) = &gossip {
-            if alone && raft.configuration().members.is_empty() {
+            if is_single_server && raft.configuration().members.is_empty() {
                 // If no server responds, this one bootstraps the cluster.
-                let _no_peers = join::once(gossip, &join_addresses, config.ports.serf).await;
+                let _no_peers = join::join_once(gossip, &join_addresses, config.ports.serf).await;
             }
             Cluster::start(server.clone(), gossip.clone());
-            join::start(gossip, &config.server.join, config.ports.serf).await?;
-            join::retry(server.clone(), gossip.clone(), config.server.join.clone(), config.ports.serf, runtime);
+            join::start_join(gossip, &config.server.join, config.ports.serf).await?;
+            join::spawn_retry_join(
+                server.clone(),
+                gossip.clone(),
+                config.server.join.clone(),
+                config.ports.serf,
+                runtime,
+            );
         }
-        Ok(Self { server, raft, recovered, rpc_service, gossip, encrypted })
+        Ok(Self { server, raft, recovered, rpc_service, start_gossip: gossip, encrypted })
     }
 
     /// Leaves gracefully: transfers leadership and announces the departure.
     pub async fn leave(&self) {
-        if self.server.leads() && !self.server.peer_servers().is_empty() {
-            match tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await {
+        if self.server.is_leader() && !self.server.peer_servers().is_empty() {
+            match tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer_leadership(None)).await {
                 Ok(Ok(())) => tracing::info!("transferred leadership"),
                 Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
                 Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
-        if let Some(gossip) = &self.gossip {
+        if let Some(gossip) = &self.start_gossip {
             gossip.leave().await;
             // Keep serving until removed: with two voters, both are needed to commit the removal.
-            let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.raft.until_removed());
+            let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.raft.wait_until_removed());
             if !self.server.peer_servers().is_empty() && removed.await.is_err() {
                 tracing::warn!(
                     "timed out waiting for the other servers to remove this one; check nomadctl operator raft \
@@ -131,11 +138,11 @@ impl ServerRole {
 
     /// Stops without leaving. A leader transfers leadership first, which avoids an election timeout.
     pub async fn stop(&self) {
-        if self.server.leads() && !self.server.peer_servers().is_empty() {
+        if self.server.is_leader() && !self.server.peer_servers().is_empty() {
             // If the transfer fails, the other servers hold an election.
-            let _best_effort = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer(None)).await;
+            let _best_effort = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer_leadership(None)).await;
         }
-        if let Some(gossip) = &self.gossip {
+        if let Some(gossip) = &self.start_gossip {
             gossip.stop().await;
         }
         self.raft.shutdown().await;
@@ -143,7 +150,7 @@ impl ServerRole {
 }
 
 /// The command set that this agent's server supports.
-fn commands() -> CommandSet {
+fn supported_command_set() -> CommandSet {
     match std::env::var_os(SIMULATE_NEXT_RELEASE_ENV) {
         None => CommandSet::CURRENT,
         Some(_) => {
@@ -168,12 +175,12 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<RpcListener>> {
     Ok(listeners)
 }
 
-fn keyring(config: &Config, directory: &Path) -> anyhow::Result<Option<Keyring>> {
+fn load_gossip_keyring(config: &Config, directory: &Path) -> anyhow::Result<Option<Keyring>> {
     let initial_key = Some(config.server.encrypt.0.as_str()).filter(|key| !key.is_empty());
     Keyring::load(&directory.join("serf.keyring"), initial_key).context("cannot use the gossip keys (server.encrypt)")
 }
 
-async fn gossip(
+async fn start_gossip(
     config: &Config,
     name: &str,
     tags: BTreeMap<Text, Text>,
@@ -205,22 +212,22 @@ async fn gossip(
 struct LocalFirstDialer {
     address: String,
     local: InProcess,
-    others: Dialer,
+    remote: Dialer,
 }
 
 impl Dial for LocalFirstDialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
-        if address == self.address { Arc::new(self.local.clone()) } else { self.others.dial(address) }
+        if address == self.address { Arc::new(self.local.clone()) } else { self.remote.dial(address) }
     }
 }
 
 /// The server list of a client whose agent also runs a server.
-fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runtime: &Runtime) -> Servers {
+fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runtime: &Runtime) -> ServerList {
     let local = InProcess::new(Arc::new(role.rpc_service.clone()));
-    let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), local, others: Dialer(network.clone()) };
-    let servers = Servers::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
+    let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), local, remote: Dialer(network.clone()) };
+    let servers = ServerList::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
     servers.pin_to_local(&config.advertise_rpc);
-    if role.gossip.is_some() {
+    if role.start_gossip.is_some() {
         runtime.tasks.spawn(TaskKind::Background, failover_loop(servers.clone(), role.server.clone()));
     }
     servers
@@ -228,7 +235,7 @@ fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runt
 
 /// Pins the client to the local server, and fails over to the others while that one is unavailable because of a full
 /// disk, a lost log or a partition.
-async fn failover_loop(servers: Servers, server: Server) {
+async fn failover_loop(servers: ServerList, server: Server) {
     let (mut last_healthy, mut failed_over) = (Instant::now(), false);
     loop {
         tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
@@ -239,10 +246,10 @@ async fn failover_loop(servers: Servers, server: Server) {
                 servers.pin_to_local(&server.config().rpc_address);
             }
         } else if !failed_over && last_healthy.elapsed() > FAILOVER_DELAY {
-            let others = peer_servers(&server);
-            if !others.is_empty() {
+            let peers = peer_servers(&server);
+            if !peers.is_empty() {
                 tracing::warn!("the local server is not up to date; the client is using other servers");
-                servers.set(others);
+                servers.set(peers);
                 failed_over = true;
             }
         }
@@ -253,13 +260,14 @@ async fn failover_loop(servers: Servers, server: Server) {
 /// by a server without a log.
 fn peer_servers(server: &Server) -> Vec<String> {
     let members = server.raft().configuration().members.into_iter();
-    let mut known: Vec<String> = members.map(|member| member.server.address).collect();
-    if known.is_empty() {
-        let gossiped = server.cluster().map(|cluster| cluster.alive_in(&server.config().region)).unwrap_or_default();
-        known.extend(gossiped.into_iter().map(|gossiped| gossiped.rpc));
+    let mut addresses: Vec<String> = members.map(|member| member.server.address).collect();
+    if addresses.is_empty() {
+        let gossiped =
+            server.cluster().map(|cluster| cluster.alive_servers_in(&server.config().region)).unwrap_or_default();
+        addresses.extend(gossiped.into_iter().map(|gossiped| gossiped.rpc_address));
     }
-    known.retain(|address| *address != *server.config().rpc_address);
-    known
+    addresses.retain(|address| *address != *server.config().rpc_address);
+    addresses
 }
 
 /// The client of this agent.
@@ -268,7 +276,7 @@ pub struct ClientRole {
     /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
     /// The server list of a client-only agent.
-    pub servers: Option<Servers>,
+    pub servers: Option<ServerList>,
 }
 
 impl ClientRole {
@@ -288,9 +296,16 @@ impl ClientRole {
                 let configured: Vec<String> =
                     settings.servers.iter().chain(&settings.join.start).chain(&settings.join.retry).cloned().collect();
                 let dialer = Arc::new(Dialer(network.clone()));
-                let servers = Servers::start(Vec::new(), &config.region, dialer, runtime.clone());
+                let servers = ServerList::start(Vec::new(), &config.region, dialer, runtime.clone());
                 let saved = dirs.state.join("servers");
-                join::find(servers.clone(), configured, settings.join.clone(), config.ports.rpc, saved, runtime);
+                join::spawn_server_discovery(
+                    servers.clone(),
+                    configured,
+                    settings.join.clone(),
+                    config.ports.rpc,
+                    saved,
+                    runtime,
+                );
                 (Arc::new(servers.clone()), Some(servers))
             }
         };

@@ -15,7 +15,7 @@ pub fn notify(state: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let Ok(socket) = UnixDatagram::unbound() else { return };
     let text = path.to_string_lossy();
-    let sent = match text.strip_prefix('@') {
+    let result = match text.strip_prefix('@') {
         Some(name) => {
             use std::os::linux::net::SocketAddrExt as _;
             std::os::unix::net::SocketAddr::from_abstract_name(name)
@@ -23,7 +23,7 @@ pub fn notify(state: &str) {
         }
         None => socket.send_to(state.as_bytes(), path.as_os_str()),
     };
-    if let Err(error) = sent {
+    if let Err(error) = result {
         tracing::debug!(%error, "cannot notify systemd");
     }
 }
@@ -38,14 +38,14 @@ pub fn notify_reloading() {
 /// The interval between watchdog pings; `None` if the watchdog is off.
 pub fn watchdog_interval() -> Option<Duration> {
     let read = |name| std::env::var(name).ok();
-    interval(read("WATCHDOG_USEC")?.as_str(), read("WATCHDOG_PID").as_deref(), std::process::id())
+    ping_interval(read("WATCHDOG_USEC")?.as_str(), read("WATCHDOG_PID").as_deref(), std::process::id())
 }
 
 /// Half of the watchdog timeout (sd_watchdog_enabled(3)), if the watchdog applies to this process.
-fn interval(microseconds: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration> {
+fn ping_interval(microseconds: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration> {
     let applies = pid.is_none_or(|pid| pid.parse() == Ok(own_pid));
-    let limit: u64 = microseconds.parse().ok().filter(|limit| *limit > 1)?;
-    applies.then(|| Duration::from_micros(limit / 2))
+    let timeout: u64 = microseconds.parse().ok().filter(|timeout| *timeout > 1)?;
+    applies.then(|| Duration::from_micros(timeout / 2))
 }
 
 #[cfg(test)]
@@ -54,11 +54,11 @@ mod tests {
 
     #[test]
     fn the_watchdog_interval_is_half_the_timeout_of_this_process() {
-        assert_eq!(interval("60000000", Some("7"), 7), Some(Duration::from_secs(30)));
-        assert_eq!(interval("60000000", None, 7), Some(Duration::from_secs(30)));
-        assert_eq!(interval("60000000", Some("8"), 7), None);
-        assert_eq!(interval("60000000", Some("x"), 7), None);
-        assert_eq!(interval("0", None, 7), None);
-        assert_eq!(interval("soon", None, 7), None);
+        assert_eq!(ping_interval("60000000", Some("7"), 7), Some(Duration::from_secs(30)));
+        assert_eq!(ping_interval("60000000", None, 7), Some(Duration::from_secs(30)));
+        assert_eq!(ping_interval("60000000", Some("8"), 7), None);
+        assert_eq!(ping_interval("60000000", Some("x"), 7), None);
+        assert_eq!(ping_interval("0", None, 7), None);
+        assert_eq!(ping_interval("soon", None, 7), None);
     }
 }

@@ -16,7 +16,7 @@ use crate::agent::print_line;
 use crate::sd_notify;
 
 /// Extra time after the drain deadline, because servers migrate the last allocation slightly after it.
-const GRACE: Duration = Duration::from_secs(5);
+const DRAIN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The wait of each blocking query.
 const QUERY_WAIT: Duration = Duration::from_secs(2);
 /// The interval between polls, and between retries of a failed request.
@@ -31,7 +31,7 @@ const TIMEOUT_EXTENSION: (Duration, Duration) = (Duration::from_secs(5), Duratio
 /// Stops all tasks for a host shutdown, in the order that their jobs define and including poststop tasks.
 pub async fn stop_tasks(client: &Client, connection: &dyn Connection) {
     print_line(format_args!("==> The host is shutting down; stopping tasks..."));
-    let stopping = client.stop_with_host(connection);
+    let stopping = client.suspend_for_host_shutdown(connection);
     tokio::pin!(stopping);
     let (interval, extension) = TIMEOUT_EXTENSION;
     let deadline = tokio::time::Instant::now() + HOST_SHUTDOWN_TIMEOUT;
@@ -39,37 +39,37 @@ pub async fn stop_tasks(client: &Client, connection: &dyn Connection) {
         sd_notify::notify(&format!(
             "EXTEND_TIMEOUT_USEC={}\nSTATUS=The host is shutting down; waiting for {} allocations",
             extension.as_micros(),
-            client.running()
+            client.running_allocation_count()
         ));
         if tokio::time::timeout(interval, &mut stopping).await.is_ok() {
             print_line(format_args!("==> All tasks have stopped"));
             return;
         }
     }
-    let running = client.running();
+    let running = client.running_allocation_count();
     tracing::error!(running, "tasks did not stop within {} s; systemd will kill them", HOST_SHUTDOWN_TIMEOUT.as_secs());
 }
 
 /// Drains the node. Returns when its tasks have stopped and their files have migrated, when the deadline passes, or if
 /// the drain request fails.
 pub async fn drain(app: &App, client: &Client, drain: Drain) {
-    let deadline = drain.deadline.to_std() + GRACE;
-    let end = tokio::time::Instant::now() + deadline;
+    let timeout = drain.deadline.to_std() + DRAIN_GRACE_PERIOD;
+    let expires_at = tokio::time::Instant::now() + timeout;
     // The service manager's stop timeout does not allow for a drain.
-    sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (deadline + GRACE).as_micros()));
-    print_line(format_args!("==> Draining this node (at most {} s)...", deadline.as_secs()));
-    let empty = async {
+    sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (timeout + DRAIN_GRACE_PERIOD).as_micros()));
+    print_line(format_args!("==> Draining this node (at most {} s)...", timeout.as_secs()));
+    let drained = async {
         drain_and_wait(app, client.node_id(), drain).await?;
         wait_for_allocations_to_stop(app, client.node_id()).await;
         Ok::<_, String>(())
     };
-    match tokio::time::timeout_at(end, empty).await {
-        Ok(Ok(())) => match tokio::time::timeout_at(end, client.wait_for_migrations()).await {
+    match tokio::time::timeout_at(expires_at, drained).await {
+        Ok(Ok(())) => match tokio::time::timeout_at(expires_at, client.wait_for_migrations()).await {
             Ok(()) => print_line(format_args!("==> Drained")),
             Err(_) => tracing::warn!("this node was drained, but the files of some allocations were not migrated"),
         },
         Ok(Err(error)) => tracing::warn!("this node was not drained: {error}"),
-        Err(_) => tracing::warn!("this node was not drained within {} s; its tasks keep running", deadline.as_secs()),
+        Err(_) => tracing::warn!("this node was not drained within {} s; its tasks keep running", timeout.as_secs()),
     }
 }
 
@@ -102,7 +102,7 @@ async fn drain_and_wait(app: &App, node: NodeId, drain: Drain) -> Result<(), Str
 async fn wait_for_allocations_to_stop(app: &App, node: NodeId) {
     loop {
         match request(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
-            Ok(allocations) if !allocations.as_array().into_iter().flatten().any(is_leaving) => return,
+            Ok(allocations) if !allocations.as_array().into_iter().flatten().any(is_pending_stop) => return,
             Ok(_) => {}
             Err(error) => tracing::warn!("waiting for the tasks of this node: {error}"),
         }
@@ -111,7 +111,7 @@ async fn wait_for_allocations_to_stop(app: &App, node: NodeId) {
 }
 
 /// Whether an allocation, in its API form, must stop on this node and has not yet.
-fn is_leaving(allocation: &Value) -> bool {
+fn is_pending_stop(allocation: &Value) -> bool {
     let must_stop = allocation["DesiredTransition"]["Migrate"] == true || allocation["DesiredStatus"] != "run";
     must_stop && !["complete", "failed", "lost"].iter().any(|status| allocation["ClientStatus"] == *status)
 }
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_drained_allocation_is_awaited_until_it_is_terminal() {
-        for (migrate, desired, client, leaving) in [
+        for (migrate, desired, client, expected) in [
             (json!(null), "run", "running", false),
             (json!(true), "run", "running", true),
             (json!(true), "stop", "running", true),
@@ -132,7 +132,7 @@ mod tests {
         ] {
             let allocation =
                 json!({"DesiredTransition": {"Migrate": migrate}, "DesiredStatus": desired, "ClientStatus": client});
-            assert_eq!(is_leaving(&allocation), leaving, "{allocation}");
+            assert_eq!(is_pending_stop(&allocation), expected, "{allocation}");
         }
     }
 }

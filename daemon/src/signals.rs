@@ -40,7 +40,7 @@ impl Signals {
         }
     }
     /// Waits for a stop signal, ignoring reloads.
-    pub async fn end(&mut self) {
+    pub async fn wait_for_stop(&mut self) {
         while self.next().await == SignalAction::Reload {}
     }
 }
@@ -59,8 +59,8 @@ mod tests {
         kill_process(getpid(), Signal::HUP).unwrap();
         assert_eq!(signals.next().await, SignalAction::Reload);
         kill_process(getpid(), Signal::HUP).unwrap();
-        tokio::time::timeout(Duration::from_millis(200), signals.end()).await.unwrap_err();
+        tokio::time::timeout(Duration::from_millis(200), signals.wait_for_stop()).await.unwrap_err();
         kill_process(getpid(), Signal::TERM).unwrap();
-        signals.end().await;
+        signals.wait_for_stop().await;
     }
 }

@@ -18,30 +18,30 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much time the rest of the shutdown gets after the query.
 const REMAINING_STOP_TIME: Duration = Duration::from_secs(30);
 /// The assumption if systemd does not respond: tasks keep running, and `drain_on_shutdown` applies.
-const ASSUMPTION: &str = "assuming a plain stop, not a host shutdown or a restart";
+const FALLBACK_MESSAGE: &str = "assuming a plain stop, not a host shutdown or a restart";
 /// This directory exists if systemd booted the host (sd_booted(3)).
-const BOOTED: &str = "/run/systemd/system";
+const SYSTEMD_RUNTIME_DIR: &str = "/run/systemd/system";
 /// The systemctl options that select the system's and the user's service manager.
 const SYSTEM: &str = "--system";
 const USER: &str = "--user";
 
 /// Whether the host is shutting down.
 pub async fn is_host_shutdown() -> bool {
-    has_job(&jobs(SYSTEM, "shutdown.target").await, "shutdown.target", "start")
+    has_job(&list_jobs(SYSTEM, "shutdown.target").await, "shutdown.target", "start")
 }
 
 /// Whether the agent is being restarted.
 pub async fn is_restart() -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    match own_unit(&cgroups) {
-        Some((manager, unit)) => has_job(&jobs(manager, unit).await, unit, "restart"),
+    match current_unit(&cgroups) {
+        Some((manager, unit)) => has_job(&list_jobs(manager, unit).await, unit, "restart"),
         None => false,
     }
 }
 
 /// The service manager's queued jobs for a unit, one per line; empty if it is not running or does not respond.
-async fn jobs(manager: &str, unit: &str) -> String {
-    if !Path::new(BOOTED).is_dir() {
+async fn list_jobs(manager: &str, unit: &str) -> String {
+    if !Path::new(SYSTEMD_RUNTIME_DIR).is_dir() {
         return String::new();
     }
     sd_notify::notify(&format!("EXTEND_TIMEOUT_USEC={}", (QUERY_TIMEOUT + REMAINING_STOP_TIME).as_micros()));
@@ -52,9 +52,9 @@ async fn jobs(manager: &str, unit: &str) -> String {
     match tokio::time::timeout(QUERY_TIMEOUT, command.output()).await {
         Ok(Ok(output)) => return String::from_utf8_lossy(&output.stdout).into_owned(),
         Ok(Err(error)) => {
-            tracing::warn!(%error, unit, "cannot query systemd for why the agent is being stopped (systemctl): {ASSUMPTION}");
+            tracing::warn!(%error, unit, "cannot query systemd for why the agent is being stopped (systemctl): {FALLBACK_MESSAGE}");
         }
-        Err(_) => tracing::warn!(unit, "systemd did not report why the agent is being stopped: {ASSUMPTION}"),
+        Err(_) => tracing::warn!(unit, "systemd did not report why the agent is being stopped: {FALLBACK_MESSAGE}"),
     }
     String::new()
 }
@@ -62,13 +62,13 @@ async fn jobs(manager: &str, unit: &str) -> String {
 /// Searches lines such as `1234 shutdown.target start waiting`.
 fn has_job(jobs: &str, unit: &str, kind: &str) -> bool {
     jobs.lines().any(|line| {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        matches!(words[..], [_, job_unit, job_kind, ..] if job_unit == unit && job_kind == kind)
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        matches!(fields[..], [_, job_unit, job_kind, ..] if job_unit == unit && job_kind == kind)
     })
 }
 
 /// The service manager option and the service name, from the lines of `/proc/self/cgroup`.
-fn own_unit(cgroups: &str) -> Option<(&'static str, &str)> {
+fn current_unit(cgroups: &str) -> Option<(&'static str, &str)> {
     cgroups.lines().find_map(|line| {
         let (parent, unit) = line.rsplit_once('/')?;
         // A user's manager is itself a service, `user@1000.service`, with its units below it.
@@ -91,17 +91,17 @@ mod tests {
 
     #[test]
     fn a_restart_job_means_a_restart() {
-        let unit = own_unit("5:memory:/system.slice/nomadd.service\n0::/system.slice/nomadd.service\n");
+        let unit = current_unit("5:memory:/system.slice/nomadd.service\n0::/system.slice/nomadd.service\n");
         assert_eq!(unit, Some((SYSTEM, "nomadd.service")));
         assert!(has_job("17 nomadd.service restart running\n", "nomadd.service", "restart"));
         assert!(!has_job("17 nomadd.service stop running\n", "nomadd.service", "restart"));
-        assert_eq!(own_unit("0::/user.slice/user-0.slice/session-1.scope\n"), None);
+        assert_eq!(current_unit("0::/user.slice/user-0.slice/session-1.scope\n"), None);
     }
 
     #[test]
-    fn an_ordinary_users_agent_asks_that_users_manager() {
+    fn a_non_root_agent_queries_the_user_manager() {
         let manager = "/user.slice/user-1000.slice/user@1000.service";
         let cgroups = format!("5:pids:{manager}\n1:name=systemd:{manager}/app.slice/nomadd.service\n");
-        assert_eq!(own_unit(&cgroups), Some((USER, "nomadd.service")));
+        assert_eq!(current_unit(&cgroups), Some((USER, "nomadd.service")));
     }
 }

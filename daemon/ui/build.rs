@@ -11,11 +11,11 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 /// If this variable is 1, the build fails when it cannot bundle the UI.
-const REQUIRE: &str = "NOMADD_REQUIRE_UI";
+const REQUIRE_UI_ENV: &str = "NOMADD_REQUIRE_UI";
 /// The files that npm reads. The lock file is last: its copy marks a complete installation.
 const MANIFESTS: [&str; 3] = [".npmrc", "package.json", "package-lock.json"];
-const PAGE: &str = "index.html";
-const PAGE_WITHOUT_UI: &str = "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>nomadd</title>\
+const INDEX_FILE: &str = "index.html";
+const PLACEHOLDER_HTML: &str = "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>nomadd</title>\
     <h1>This build of nomadd has no web UI</h1><p>Node.js or its packages were not available when it was built. Install \
     Node.js 18 or newer and npm, then build again. The API and <code>nomadctl</code> work without the UI.</p></html>";
 
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
 }
 
 fn build() -> io::Result<()> {
-    println!("cargo::rerun-if-env-changed={REQUIRE}");
+    println!("cargo::rerun-if-env-changed={REQUIRE_UI_ENV}");
     for input in MANIFESTS.iter().chain(&["bundle.mjs", "tsconfig.json", "web"]) {
         println!("cargo::rerun-if-changed={input}");
     }
@@ -46,7 +46,7 @@ fn build() -> io::Result<()> {
             fs::write(packages.join("bundle.mjs"), fs::read("bundle.mjs")?)?;
             run(Command::new("node").arg(packages.join("bundle.mjs")).arg(env::current_dir()?).arg(&dist))?;
         }
-        Err(error) if env::var_os(REQUIRE).is_some_and(|value| value == "1") => {
+        Err(error) if env::var_os(REQUIRE_UI_ENV).is_some_and(|value| value == "1") => {
             return Err(io::Error::other(format!("{error}; install Node.js 18 or newer and npm")));
         }
         Err(error) => {
@@ -54,7 +54,7 @@ fn build() -> io::Result<()> {
             println!("cargo::warning=building WITHOUT the web UI, which needs Node.js 18 or newer and npm: {reason}");
             // A path that does not exist makes the next build try again, when Node.js may be installed.
             println!("cargo::rerun-if-changed={}", out.join("missing").display());
-            fs::write(dist.join(PAGE), PAGE_WITHOUT_UI)?;
+            fs::write(dist.join(INDEX_FILE), PLACEHOLDER_HTML)?;
         }
     }
     fs::write(out.join("assets.rs"), compress(&dist)?)
@@ -64,7 +64,7 @@ fn build() -> io::Result<()> {
 fn install(packages: &Path) -> io::Result<()> {
     run(Command::new("node").args(["-e", "process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)"]))?;
     let (lock, installed) = (fs::read("package-lock.json")?, packages.join("node_modules/installed-lock.json"));
-    if fs::read(&installed).is_ok_and(|before| before == lock) {
+    if fs::read(&installed).is_ok_and(|installed_lock| installed_lock == lock) {
         return Ok(());
     }
     fs::create_dir_all(packages)?;
@@ -108,8 +108,8 @@ fn compress(dist: &Path) -> io::Result<String> {
         let mut encoder = GzEncoder::new(fs::File::create(&compressed)?, Compression::best());
         encoder.write_all(&content)?;
         encoder.finish()?;
-        let immutable = name != PAGE;
-        let url_path = if immutable { format!("assets/{name}") } else { PAGE.to_owned() };
+        let immutable = name != INDEX_FILE;
+        let url_path = if immutable { format!("assets/{name}") } else { INDEX_FILE.to_owned() };
         let asset = format!(
             "Asset {{ path: {url_path:?}, content_type: {content_type:?}, gzip: include_bytes!({compressed:?}), \
              etag: {etag:?}, immutable: {immutable} }}"

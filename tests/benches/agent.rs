@@ -7,70 +7,70 @@
 
 mod agent {
     pub mod acl;
-    pub mod children;
+    pub mod child_jobs;
     pub mod cluster;
     pub mod containers;
     pub mod discovery;
+    pub mod footprint;
     pub mod gossip;
     pub mod identity;
-    pub mod load;
-    pub mod many;
+    pub mod many_tasks;
+    pub mod report;
     pub mod rollout;
-    pub mod rows;
-    pub mod size;
-    pub mod start;
+    pub mod startup;
     pub mod tasks;
+    pub mod throughput;
     pub mod ui;
     pub mod watch;
 }
 
 use std::pin::Pin;
 
-type Measured = Pin<Box<dyn Future<Output = ()>>>;
+type BenchmarkFuture = Pin<Box<dyn Future<Output = ()>>>;
 /// A benchmark's name and entry point.
-type Measurement = (&'static str, fn() -> Measured);
+type Benchmark = (&'static str, fn() -> BenchmarkFuture);
 
 fn main() {
-    let wanted: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let all: &[Measurement] = &[
-        ("start", || Box::pin(agent::start::ready())),
-        ("idle", || Box::pin(agent::size::idle())),
-        ("helpers", || Box::pin(agent::size::helpers())),
-        ("latency", || Box::pin(agent::tasks::latency())),
-        ("isolated", || Box::pin(agent::tasks::isolated())),
-        ("batch", || Box::pin(agent::tasks::batch())),
-        ("many", || Box::pin(agent::many::started_and_adopted())),
-        ("restart", || Box::pin(agent::start::after_kill())),
-        ("read", || Box::pin(agent::load::reads())),
-        ("register", || Box::pin(agent::load::registrations())),
-        ("watch", || Box::pin(agent::watch::distinct())),
-        ("list", || Box::pin(agent::watch::one_list())),
+    let filters: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+    let benchmarks: &[Benchmark] = &[
+        ("start", || Box::pin(agent::startup::time_to_ready())),
+        ("idle", || Box::pin(agent::footprint::idle_agent())),
+        ("helpers", || Box::pin(agent::footprint::helper_memory())),
+        ("latency", || Box::pin(agent::tasks::raw_exec_latency())),
+        ("isolated", || Box::pin(agent::tasks::exec_latency())),
+        ("batch", || Box::pin(agent::tasks::batch_duration())),
+        ("many", || Box::pin(agent::many_tasks::start_rate_and_adoption_time())),
+        ("restart", || Box::pin(agent::startup::restart_after_kill())),
+        ("read", || Box::pin(agent::throughput::read_throughput())),
+        ("register", || Box::pin(agent::throughput::registration_throughput())),
+        ("watch", || Box::pin(agent::watch::distinct_job_watchers())),
+        ("list", || Box::pin(agent::watch::list_watchers())),
         ("failover", || Box::pin(agent::cluster::failover())),
-        ("followed", || Box::pin(agent::cluster::followed())),
-        ("client", || Box::pin(agent::cluster::client())),
-        ("render", || Box::pin(agent::discovery::renders())),
-        ("templated", || Box::pin(agent::discovery::starts())),
-        ("dns", || Box::pin(agent::discovery::dns())),
-        ("checks", || Box::pin(agent::discovery::checks())),
-        ("status", || Box::pin(agent::start::command())),
-        ("containers", || Box::pin(agent::containers::start_and_memory())),
+        ("followed", || Box::pin(agent::cluster::follower_write_throughput())),
+        ("client", || Box::pin(agent::cluster::client_join_and_idle_cost())),
+        ("render", || Box::pin(agent::discovery::template_render_latency())),
+        ("templated", || Box::pin(agent::discovery::templated_task_latency())),
+        ("dns", || Box::pin(agent::discovery::dns_throughput())),
+        ("checks", || Box::pin(agent::discovery::idle_check_cost())),
+        ("status", || Box::pin(agent::startup::cli_latency())),
+        ("containers", || Box::pin(agent::containers::startup_latency_and_memory())),
         ("rollout", || Box::pin(agent::rollout::rolling_update())),
-        ("dispatch", || Box::pin(agent::children::dispatches())),
-        ("periodic", || Box::pin(agent::children::launches())),
-        ("collected", || Box::pin(agent::children::collected())),
-        ("vanished", || Box::pin(agent::gossip::vanished())),
-        ("lossy", || Box::pin(agent::gossip::lossy())),
-        ("traffic", || Box::pin(agent::gossip::traffic())),
-        ("identity", || Box::pin(agent::identity::starts())),
+        ("dispatch", || Box::pin(agent::child_jobs::dispatch_throughput())),
+        ("periodic", || Box::pin(agent::child_jobs::periodic_launch_delay())),
+        ("collected", || Box::pin(agent::child_jobs::memory_after_gc())),
+        ("vanished", || Box::pin(agent::gossip::failure_detection_time())),
+        ("lossy", || Box::pin(agent::gossip::false_positives_under_loss())),
+        ("traffic", || Box::pin(agent::gossip::idle_traffic())),
+        ("identity", || Box::pin(agent::identity::vault_task_latency())),
         ("acl", || Box::pin(agent::acl::overhead())),
         ("revoked", || Box::pin(agent::acl::revocation())),
         ("ui_jobs", || Box::pin(agent::ui::job_list())),
         ("ui_log", || Box::pin(agent::ui::fast_log())),
     ];
-    let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");
-    for (name, measure) in all {
-        if wanted.is_empty() || wanted.iter().any(|word| name.contains(word.as_str())) {
-            reactor.block_on(measure());
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");
+    for (name, run) in benchmarks {
+        if filters.is_empty() || filters.iter().any(|arg| name.contains(arg.as_str())) {
+            runtime.block_on(run());
         }
     }
 }

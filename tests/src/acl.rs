@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use crate::load::http::{Connection, Reply, request_as};
+use crate::load::http::{Connection, Response, encode_request_with_token};
 use crate::{Agent, until};
 
 /// The agent configuration that enables ACLs.
-pub const ENABLED: &str = "acl {\n  enabled = true\n}\n";
+pub const ACL_ENABLED: &str = "acl {\n  enabled = true\n}\n";
 
 /// A token; the default is no token.
 #[derive(Clone, Default)]
@@ -22,7 +22,7 @@ pub struct Token {
 }
 
 /// A response whose body has not been read.
-pub struct Stream {
+pub struct ResponseStream {
     /// Its status.
     pub status: u16,
     /// Whether the body has no known length.
@@ -30,9 +30,9 @@ pub struct Stream {
     socket: BufReader<TcpStream>,
 }
 
-impl Stream {
+impl ResponseStream {
     /// Reads the rest of the body, with a timeout of one minute.
-    pub async fn rest(&mut self) -> String {
+    pub async fn read_to_end(&mut self) -> String {
         let mut bytes = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(60), self.socket.read_to_end(&mut bytes)).await;
         // A connection reset also ends the body.
@@ -41,7 +41,7 @@ impl Stream {
     }
 
     /// Reads until `text` appears, and returns everything read so far.
-    pub async fn until(&mut self, text: &str) -> String {
+    pub async fn read_until(&mut self, text: &str) -> String {
         let mut read = String::new();
         while !read.contains(text) {
             let line = tokio::time::timeout(Duration::from_secs(60), self.socket.read_line(&mut read)).await;
@@ -78,35 +78,45 @@ impl Token {
     }
 
     /// Sends one request; a `Null` body sends no body.
-    pub async fn send(&self, agent: &Agent, method: &str, path: &str, body: &Value) -> Reply {
+    pub async fn send(&self, agent: &Agent, method: &str, path: &str, body: &Value) -> Response {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let mut connection = Connection::open_at(&agent.host, agent.port).await.expect("a connection");
-        connection.send(&request_as(&self.secret, method, path, body.as_bytes())).await.expect("a response")
+        connection
+            .send(&encode_request_with_token(&self.secret, method, path, body.as_bytes()))
+            .await
+            .expect("a response")
     }
 
     /// Sends one request and reads only the response head, since the body may be a stream.
-    pub async fn open(&self, agent: &Agent, method: &str, path: &str, body: &str) -> std::io::Result<Stream> {
+    pub async fn open_stream(
+        &self,
+        agent: &Agent,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> std::io::Result<ResponseStream> {
         let mut socket = BufReader::new(TcpStream::connect((agent.host.as_str(), agent.port)).await?);
-        let request = String::from_utf8_lossy(&request_as(&self.secret, method, path, body.as_bytes())).into_owned();
+        let request = String::from_utf8_lossy(&encode_request_with_token(&self.secret, method, path, body.as_bytes()))
+            .into_owned();
         socket.write_all(request.replacen("\r\n", "\r\nConnection: close\r\n", 1).as_bytes()).await?;
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") && socket.read_line(&mut head).await? > 0 {}
         let status = head.get(9..12).and_then(|code| code.parse().ok()).ok_or(std::io::ErrorKind::UnexpectedEof)?;
-        Ok(Stream { status, is_chunked: head.contains("chunked"), socket })
+        Ok(ResponseStream { status, is_chunked: head.contains("chunked"), socket })
     }
 
     /// The JSON of a GET that must succeed.
     pub async fn get(&self, agent: &Agent, path: &str) -> Value {
-        succeeded(path, &self.send(agent, "GET", path, &Value::Null).await)
+        expect_json(path, &self.send(agent, "GET", path, &Value::Null).await)
     }
 
     /// The JSON of a PUT that must succeed.
     pub async fn put(&self, agent: &Agent, path: &str, body: &Value) -> Value {
-        succeeded(path, &self.send(agent, "PUT", path, body).await)
+        expect_json(path, &self.send(agent, "PUT", path, body).await)
     }
 }
 
-fn succeeded(path: &str, reply: &Reply) -> Value {
+fn expect_json(path: &str, reply: &Response) -> Value {
     assert_eq!(reply.status, 200, "{path}: {}", String::from_utf8_lossy(&reply.body));
     reply.json()
 }

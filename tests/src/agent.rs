@@ -10,14 +10,14 @@ use nomadd_api::{Client, Request};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ctl::{BackgroundCommand, Finished, ctl};
+use crate::ctl::{BackgroundCommand, CommandOutput, ctl};
 use crate::wait::until;
 
 /// The configuration of an agent with its state on disk.
-pub const DURABLE: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
+pub const DURABLE_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
 
 /// Agents share this machine's network, so they serve DNS and the Consul API only if a test assigns ports.
-const NO_DISCOVERY: &str = "discovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
+const NO_DISCOVERY_CONFIG: &str = "discovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
 
 /// A running agent. Dropping it kills the agent and its tasks.
 pub struct Agent {
@@ -27,9 +27,9 @@ pub struct Agent {
     /// The HTTP port.
     pub port: u16,
     /// The RPC port.
-    pub rpc: u16,
+    pub rpc_port: u16,
     /// The gossip port.
-    pub serf: u16,
+    pub serf_port: u16,
     /// The directory with its configuration, data and log.
     pub directory: TempDir,
     /// The network namespace that it runs in, or `None` for this machine's.
@@ -59,10 +59,10 @@ const PORTS: std::ops::Range<u16> = 10_000..19_000;
 /// Reserves a free loopback port until this process exits, so it survives agent restarts. A lock file excludes other
 /// test processes.
 pub fn free_port() -> u16 {
-    static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
+    static PORT_LOCKS: Mutex<Vec<File>> = Mutex::new(Vec::new());
     let directory = std::env::temp_dir().join("nomadd-test-ports");
     std::fs::create_dir_all(&directory).expect("a directory for the locks of ports");
-    let mut locks = HELD.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut locks = PORT_LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     // Test processes start at different offsets, so that they seldom try the same ports.
     let offset = (std::process::id() as usize * 37 + locks.len()) % PORTS.len();
     for port in PORTS.skip(offset).chain(PORTS) {
@@ -80,14 +80,14 @@ impl Agent {
     /// Starts `agent -dev` and waits until its node is ready.
     pub async fn dev() -> Self {
         let agent = Self::start(&["-dev"], "").await;
-        agent.node_ready().await;
+        agent.wait_until_node_ready().await;
         agent
     }
 
     /// An agent with its state on disk, so that it can be killed and started again.
     pub async fn durable() -> Self {
-        let agent = Self::start(&[], DURABLE).await;
-        agent.node_ready().await;
+        let agent = Self::start(&[], DURABLE_CONFIG).await;
+        agent.wait_until_node_ready().await;
         agent
     }
 
@@ -106,20 +106,21 @@ impl Agent {
     /// Like [`Self::prepare`], on another address of this host.
     pub fn prepare_at(host: &str, flags: &[&str], configuration: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("nomadd-test-").tempdir().expect("a temporary directory");
-        let (port, rpc, serf) = (free_port(), free_port(), free_port());
+        let (port, rpc_port, serf_port) = (free_port(), free_port(), free_port());
         let data = if flags.contains(&"-dev") {
             String::new()
         } else {
             format!("data_dir = \"{}\"\n", directory.path().join("data").display())
         };
-        let text = format!("{data}ports {{\n  http = {port}\n  rpc = {rpc}\n  serf = {serf}\n}}\n{configuration}");
+        let text =
+            format!("{data}ports {{\n  http = {port}\n  rpc = {rpc_port}\n  serf = {serf_port}\n}}\n{configuration}");
         let file = directory.path().join("agent.hcl");
         std::fs::write(&file, text).expect("the configuration is written");
         let mut arguments = vec!["agent".to_owned(), format!("-config={}", file.display())];
         if !configuration.contains("discovery {") {
             // A separate file, because tests append to the main one and assert its line numbers.
             let file = directory.path().join("no-discovery.hcl");
-            std::fs::write(&file, NO_DISCOVERY).expect("the configuration is written");
+            std::fs::write(&file, NO_DISCOVERY_CONFIG).expect("the configuration is written");
             arguments.push(format!("-config={}", file.display()));
         }
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
@@ -127,8 +128,8 @@ impl Agent {
             child: None,
             host: host.to_owned(),
             port,
-            rpc,
-            serf,
+            rpc_port,
+            serf_port,
             directory,
             namespace: None,
             program: binary("nomadd"),
@@ -138,11 +139,11 @@ impl Agent {
 
     /// `HOST:PORT` of its RPC.
     pub fn rpc_address(&self) -> String {
-        format!("{}:{}", self.host, self.rpc)
+        format!("{}:{}", self.host, self.rpc_port)
     }
     /// `HOST:PORT` of its gossip.
     pub fn serf_address(&self) -> String {
-        format!("{}:{}", self.host, self.serf)
+        format!("{}:{}", self.host, self.serf_port)
     }
 
     /// Starts or restarts the process without waiting for it.
@@ -169,7 +170,7 @@ impl Agent {
         self.spawn();
         let pid = self.pid();
         until("the API responds", || async {
-            assert!(crate::process::runs(pid), "the agent exited; log: {}", self.log());
+            assert!(crate::process::is_running(pid), "the agent exited; log: {}", self.log());
             let response = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
             match response {
                 // With ACLs enabled, a 403 also shows that the API is up.
@@ -217,17 +218,26 @@ impl Agent {
     pub async fn allocations(&self, job: &str) -> Vec<Value> {
         let stubs = self.get(&format!("/v1/job/{job}/allocations")).await;
         let ids = stubs.as_array().into_iter().flatten().filter_map(|stub| stub["ID"].as_str());
-        let mut all = Vec::new();
+        let mut allocations = Vec::new();
         for id in ids {
-            all.push(self.get(&format!("/v1/allocation/{id}")).await);
+            allocations.push(self.get(&format!("/v1/allocation/{id}")).await);
         }
-        all
+        allocations
     }
     /// Waits until the job's allocations satisfy a predicate, and returns them.
-    pub async fn allocations_until(&self, job: &str, what: &str, condition: impl Fn(&[Value]) -> bool) -> Vec<Value> {
-        until(what, || async {
-            let all = self.allocations(job).await;
-            if condition(&all) { Ok(all) } else { Err(serde_json::to_string(&all).unwrap_or_default()) }
+    pub async fn wait_for_allocations(
+        &self,
+        job: &str,
+        description: &str,
+        condition: impl Fn(&[Value]) -> bool,
+    ) -> Vec<Value> {
+        until(description, || async {
+            let allocations = self.allocations(job).await;
+            if condition(&allocations) {
+                Ok(allocations)
+            } else {
+                Err(serde_json::to_string(&allocations).unwrap_or_default())
+            }
         })
         .await
     }
@@ -249,14 +259,14 @@ impl Agent {
         format!("http://{}:{}", self.host, self.port)
     }
     /// Runs nomadctl against it.
-    pub async fn ctl(&self, arguments: &[&str]) -> Finished {
+    pub async fn ctl(&self, arguments: &[&str]) -> CommandOutput {
         ctl(&self.address(), arguments, self.directory.path()).await
     }
     /// Runs nomadctl until it succeeds, since requests fail during a leader change. Returns its output.
     pub async fn ctl_with_retry(&self, arguments: &[&str]) -> String {
         until("the command succeeds", || async {
             let output = self.ctl(arguments).await;
-            if output.code == 0 { Ok(output.out) } else { Err(output) }
+            if output.code == 0 { Ok(output.stdout) } else { Err(output) }
         })
         .await
     }
@@ -268,7 +278,7 @@ impl Agent {
         self.directory.path().join("agent.log")
     }
     /// Writes a file into the agent's directory.
-    pub fn file(&self, name: &str, text: &str) -> PathBuf {
+    pub fn write_file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.directory.path().join(name);
         std::fs::write(&path, text).expect("the file is written");
         path
@@ -279,7 +289,7 @@ impl Agent {
     }
 
     /// Waits until the node is ready for allocations.
-    pub async fn node_ready(&self) {
+    pub async fn wait_until_node_ready(&self) {
         until("the node is ready", || async {
             let nodes =
                 self.api().call::<Value>(Request::get("/v1/nodes")).await.map_err(|error| error.to_string())?.value;
@@ -293,12 +303,12 @@ impl Drop for Agent {
     fn drop(&mut self) {
         // A graceful stop comes first, because it also stops a development agent's tasks.
         if let Some(child) = &mut self.child {
-            let _gone = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
-            let _ended = child.wait();
+            let _ignored = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
+            let _status = child.wait();
         }
         // A durable agent's tasks outlive it, so kill those whose allocation is in this directory.
         for pid in crate::process::with_environment(&self.directory.path().display().to_string()) {
-            let _gone = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
+            let _ignored = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
         }
         // Mounts of remaining allocations would prevent the removal of the directory.
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -307,7 +317,7 @@ impl Drop for Agent {
             .filter_map(|line| line.split(' ').nth(1))
             .filter(|mount_point| Path::new(mount_point).starts_with(self.directory.path()));
         for mount_point in mount_points {
-            let _gone = Command::new("umount").args(["-l", mount_point]).status();
+            let _ignored = Command::new("umount").args(["-l", mount_point]).status();
         }
     }
 }

@@ -9,11 +9,11 @@ use crate::agent::Agent;
 use crate::wait::until;
 
 /// A counter, so that the tests of one process never reuse an address.
-static LAST: AtomicU16 = AtomicU16::new(0);
+static NEXT_ADDRESS: AtomicU16 = AtomicU16::new(0);
 
 /// A loopback address that no other test of this process uses.
-pub fn address() -> String {
-    let number = LAST.fetch_add(1, Ordering::Relaxed);
+pub fn unique_address() -> String {
+    let number = NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed);
     format!("127.{}.{}.{}", 10 + std::process::id() % 200, number / 200, 1 + number % 200)
 }
 
@@ -38,7 +38,7 @@ pub struct ExtraConfig {
 
 /// A server with `bootstrap_expect = expect`; `extra` goes into its `server` block.
 pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
-    let host = address();
+    let host = unique_address();
     let text = format!(
         "name = \"{name}\"\nbind_addr = \"{host}\"\nserver {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"
     );
@@ -47,7 +47,7 @@ pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
 
 /// A client named `name` of the given servers.
 pub fn client(name: &str, servers: &[Agent]) -> Agent {
-    let host = address();
+    let host = unique_address();
     let addresses: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.rpc_address())).collect();
     let text = format!(
         "name = \"{name}\"\nbind_addr = \"{host}\"\nclient {{\n  enabled = true\n  network_interface = \"lo\"\n  servers = [{}]\n}}\nplugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n",
@@ -56,8 +56,8 @@ pub fn client(name: &str, servers: &[Agent]) -> Agent {
     Agent::prepare_at(&host, &[], &text)
 }
 
-/// The `tls` block for a role, `server` or `client`, with the certificates that `nomadctl tls` created in a directory.
-pub fn tls(directory: &Path, role: &str) -> String {
+/// The `tls_config` block for a role, `server` or `client`, with the certificates that `nomadctl tls` created in a directory.
+pub fn tls_config(directory: &Path, role: &str) -> String {
     let path = |name: &str| directory.join(name).display().to_string();
     format!(
         "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"{}\"\n  cert_file = \"{}\"\n  key_file = \"{}\"\n}}\n",
@@ -75,10 +75,10 @@ impl Cluster {
 
     /// Like [`Self::form`], with extra configuration.
     pub async fn form_with(servers: usize, clients: usize, extra: &ExtraConfig) -> Self {
-        let mut all: Vec<Agent> =
+        let mut agents: Vec<Agent> =
             (1..=servers).map(|number| server(&format!("s{number}"), servers, &extra.server)).collect();
-        let join: Vec<String> = all.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
-        for server in &mut all {
+        let join: Vec<String> = agents.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
+        for server in &mut agents {
             let file = server.path().join("agent.hcl");
             let text = std::fs::read_to_string(&file).expect("the configuration is readable");
             let block = format!(
@@ -89,7 +89,7 @@ impl Cluster {
             std::fs::write(&file, extra.server_preamble.clone() + &text).expect("the configuration is written");
             server.spawn();
         }
-        let mut cluster = Self { servers: all, clients: Vec::new() };
+        let mut cluster = Self { servers: agents, clients: Vec::new() };
         cluster.leader().await;
         for number in 1..=clients {
             let mut client = client(&format!("c{number}"), &cluster.servers);
@@ -100,13 +100,13 @@ impl Cluster {
             cluster.clients.push(client);
         }
         if let Some(client) = cluster.clients.first() {
-            cluster.ready(client, clients).await;
+            cluster.wait_for_ready_nodes(client, clients).await;
         }
         cluster
     }
 
     /// Waits until an agent reports `count` ready nodes.
-    pub async fn ready(&self, agent: &Agent, count: usize) {
+    pub async fn wait_for_ready_nodes(&self, agent: &Agent, count: usize) {
         until("all nodes are ready", || async {
             let nodes = try_get(agent, "/v1/nodes").await?;
             let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();

@@ -10,35 +10,39 @@ use crate::wait::until;
 
 /// The exit code and output of a finished command.
 #[derive(Clone, Debug)]
-pub struct Finished {
+pub struct CommandOutput {
     /// The exit code.
     pub code: i32,
     /// Standard output.
-    pub out: String,
+    pub stdout: String,
     /// Standard error.
-    pub err: String,
+    pub stderr: String,
 }
 
-impl From<std::process::Output> for Finished {
+impl From<std::process::Output> for CommandOutput {
     fn from(output: std::process::Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&output.stdout).into_owned(),
-            err: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
     }
 }
 
-impl Finished {
+impl CommandOutput {
     /// Returns standard output; panics with all output if the command failed.
     #[track_caller]
-    pub fn ok(self) -> String {
-        assert!(self.code == 0, "exit code {}\n--- stdout\n{}\n--- stderr\n{}", self.code, self.out, self.err);
-        self.out
+    pub fn expect_ok(self) -> String {
+        assert!(self.code == 0, "exit code {}\n--- stdout\n{}\n--- stderr\n{}", self.code, self.stdout, self.stderr);
+        self.stdout
     }
     /// The rows of the printed table, or none if there is no table.
-    pub fn rows(&self, head: &str) -> Vec<std::collections::BTreeMap<String, String>> {
-        if self.out.lines().any(|line| line.starts_with(head)) { table(&self.out, head) } else { Vec::new() }
+    pub fn rows(&self, header_prefix: &str) -> Vec<std::collections::BTreeMap<String, String>> {
+        if self.stdout.lines().any(|line| line.starts_with(header_prefix)) {
+            parse_table(&self.stdout, header_prefix)
+        } else {
+            Vec::new()
+        }
     }
     /// Panics unless the command exited with this code.
     #[track_caller]
@@ -47,20 +51,20 @@ impl Finished {
             self.code == code,
             "exit code {}, not {code}\n--- stdout\n{}\n--- stderr\n{}",
             self.code,
-            self.out,
-            self.err
+            self.stdout,
+            self.stderr
         );
         self
     }
 }
 
 /// Runs nomadctl against an agent's address, ignoring the caller's `NOMAD_*` variables.
-pub async fn ctl(address: &str, arguments: &[&str], directory: &Path) -> Finished {
-    with_input(address, arguments, directory, "").await
+pub async fn ctl(address: &str, arguments: &[&str], directory: &Path) -> CommandOutput {
+    ctl_with_input(address, arguments, directory, "").await
 }
 
 /// Like [`ctl`], with text on standard input.
-pub async fn with_input(address: &str, arguments: &[&str], directory: &Path, input: &str) -> Finished {
+pub async fn ctl_with_input(address: &str, arguments: &[&str], directory: &Path, input: &str) -> CommandOutput {
     let mut command = tokio::process::Command::new(binary("nomadctl"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("NOMAD_")) {
         command.env_remove(name);
@@ -85,33 +89,33 @@ pub async fn with_input(address: &str, arguments: &[&str], directory: &Path, inp
 /// A command in the background; killed when dropped.
 pub struct BackgroundCommand {
     child: Child,
-    out: PathBuf,
+    stdout_path: PathBuf,
 }
 
 impl BackgroundCommand {
     pub(crate) fn start(address: &str, arguments: &[&str], directory: &Path, name: &str) -> Self {
-        let out = directory.join(format!("{name}.out"));
+        let stdout_path = directory.join(format!("{name}.out"));
         let file = |path: &Path| std::fs::File::create(path).expect("a file for its output");
         let child = std::process::Command::new(binary("nomadctl"))
             .args(arguments)
             .env("NOMAD_ADDR", address)
             .current_dir(directory)
             .stdin(Stdio::null())
-            .stdout(file(&out))
+            .stdout(file(&stdout_path))
             .stderr(file(&directory.join(format!("{name}.err"))))
             .spawn()
             .expect("nomadctl starts");
-        Self { child, out }
+        Self { child, stdout_path }
     }
     /// The output so far.
-    pub fn printed(&self) -> String {
-        std::fs::read_to_string(&self.out).unwrap_or_default()
+    pub fn stdout(&self) -> String {
+        std::fs::read_to_string(&self.stdout_path).unwrap_or_default()
     }
     /// Waits until standard output contains `text`.
     pub async fn wait_for_output(&self, text: &str) {
         until(&format!("{text:?} is printed"), || async {
-            let printed = self.printed();
-            if printed.contains(text) { Ok(()) } else { Err(printed) }
+            let output = self.stdout();
+            if output.contains(text) { Ok(()) } else { Err(output) }
         })
         .await;
     }
@@ -133,18 +137,19 @@ impl BackgroundCommand {
 
 impl Drop for BackgroundCommand {
     fn drop(&mut self) {
-        let _gone = self.child.kill();
-        let _ended = self.child.wait();
+        let _ignored = self.child.kill();
+        let _status = self.child.wait();
     }
 }
 
 /// Parses a table as Nomad prints it: columns are separated by two or more spaces, and the header is the first line
 /// with the given prefix.
 #[track_caller]
-pub fn table(text: &str, head: &str) -> Vec<std::collections::BTreeMap<String, String>> {
-    let mut lines = text.lines().skip_while(|line| !line.starts_with(head));
-    let header = lines.next().unwrap_or_else(|| panic!("no table that begins with {head:?} in:\n{text}"));
-    let is_column_start = |at: &usize| *at == 0 || (header[..*at].ends_with("  ") && !header[*at..].starts_with(' '));
+pub fn parse_table(text: &str, header_prefix: &str) -> Vec<std::collections::BTreeMap<String, String>> {
+    let mut lines = text.lines().skip_while(|line| !line.starts_with(header_prefix));
+    let header = lines.next().unwrap_or_else(|| panic!("no table that begins with {header_prefix:?} in:\n{text}"));
+    let is_column_start =
+        |offset: &usize| *offset == 0 || (header[..*offset].ends_with("  ") && !header[*offset..].starts_with(' '));
     let starts: Vec<usize> = (0..header.len()).filter(is_column_start).collect();
     let cell = |line: &str, column: usize| {
         let end = starts.get(column + 1).copied().unwrap_or(usize::MAX);
@@ -156,7 +161,7 @@ pub fn table(text: &str, head: &str) -> Vec<std::collections::BTreeMap<String, S
 
 /// The value after `key = ` or `key: ` in a text.
 #[track_caller]
-pub fn value(text: &str, key: &str) -> String {
+pub fn parse_value(text: &str, key: &str) -> String {
     let found = text.lines().find_map(|line| {
         let rest = line.trim().strip_prefix(key)?.trim_start();
         rest.strip_prefix('=').or_else(|| rest.strip_prefix(':')).map(|value| value.trim().to_owned())

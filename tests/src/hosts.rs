@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 /// A counter, so that the tests of one process never reuse a network.
-static LAST: AtomicU16 = AtomicU16::new(0);
+static NEXT_NETWORK: AtomicU16 = AtomicU16::new(0);
 
 /// A network of hosts, removed when dropped.
 pub struct Network {
@@ -25,19 +25,19 @@ pub struct Host {
     veth: String,
 }
 
-fn ip(arguments: &str) -> bool {
+fn try_ip(arguments: &str) -> bool {
     let output = Command::new("ip").args(arguments.split(' ')).output();
     output.is_ok_and(|output| output.status.success())
 }
 
 fn ip_or_panic(arguments: &str) {
-    assert!(ip(arguments), "ip {arguments}: failed; network namespaces need root");
+    assert!(try_ip(arguments), "ip {arguments}: failed; network namespaces need root");
 }
 
 impl Network {
     /// A network without hosts.
     pub fn new() -> Self {
-        let number = LAST.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_NETWORK.fetch_add(1, Ordering::Relaxed);
         let id = std::process::id();
         let subnet = format!("10.{}.{}", 64 + id % 128, (id / 128 + u32::from(number) * 7) % 250);
         let bridge = format!("nmb{id}-{number}");
@@ -48,7 +48,7 @@ impl Network {
     }
 
     /// Adds a host.
-    pub fn host(&mut self) -> Host {
+    pub fn add_host(&mut self) -> Host {
         let number = self.hosts.len() + 1;
         let namespace = format!("{}-{number}", self.bridge);
         let (veth, peer) = (format!("{}h{number}", self.bridge), format!("{}p{number}", self.bridge));
@@ -86,9 +86,9 @@ impl Default for Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for host in &self.hosts {
-            ip(&format!("netns del {}", host.namespace));
-            ip(&format!("link del {}", host.veth));
+            try_ip(&format!("netns del {}", host.namespace));
+            try_ip(&format!("link del {}", host.veth));
         }
-        ip(&format!("link del {}", self.bridge));
+        try_ip(&format!("link del {}", self.bridge));
     }
 }

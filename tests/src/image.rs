@@ -15,7 +15,7 @@ pub struct Registry {
     pub address: String,
     directory: tempfile::TempDir,
     /// The network namespace that it runs in, if not this machine's.
-    network: Option<PathBuf>,
+    netns: Option<PathBuf>,
 }
 
 impl Registry {
@@ -25,11 +25,11 @@ impl Registry {
     }
 
     /// Starts a registry in a lab host's network namespace, for the agents there.
-    pub async fn start_in(network: PathBuf) -> Self {
-        Self::start_at("127.0.0.1:5000".to_owned(), Some(network)).await
+    pub async fn start_in(netns: PathBuf) -> Self {
+        Self::start_at("127.0.0.1:5000".to_owned(), Some(netns)).await
     }
 
-    async fn start_at(address: String, network: Option<PathBuf>) -> Self {
+    async fn start_at(address: String, netns: Option<PathBuf>) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let config = directory.path().join("registry.yml");
         let storage = directory.path().join("registry");
@@ -38,10 +38,10 @@ impl Registry {
             storage.display()
         );
         std::fs::write(&config, text).expect("the configuration is written");
-        let mut command = command("docker-registry", network.as_deref());
+        let mut command = command_in_netns("docker-registry", netns.as_deref());
         command.arg("serve").arg(&config).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().expect("docker-registry (packaging/install-deps) starts");
-        let registry = Self { child, address, directory, network };
+        let registry = Self { child, address, directory, netns };
         let url = format!("http://{}/v2/", registry.address);
         until("the registry responds", || async { registry.run("curl", &["-sSf", &url]) }).await;
         registry
@@ -49,7 +49,7 @@ impl Registry {
 
     /// Runs a program in the registry's network namespace.
     fn run(&self, program: &str, arguments: &[&str]) -> Result<(), String> {
-        run_command(command(program, self.network.as_deref()).args(arguments))
+        run_command(command_in_netns(program, self.netns.as_deref()).args(arguments))
     }
 
     /// Builds an image from busybox and what a script adds to its root, configures it with arguments of `umoci config`,
@@ -60,9 +60,9 @@ impl Registry {
 
     /// Like [`Self::push`], with Docker's extensions to the OCI configuration, such as `{"Healthcheck": …}`.
     pub fn push_as_docker(&self, name: &str, script: &str, config: &[&str], extensions: &Value) -> String {
-        let layout = self.layout(name, script, config);
+        let layout = self.build_layout(name, script, config);
         if let Value::Object(extensions) = extensions {
-            extend(&layout, extensions);
+            extend_config(&layout, extensions);
         }
         let reference = format!("{}/{name}", self.address);
         let from = format!("oci:{}:1", layout.display());
@@ -73,7 +73,7 @@ impl Registry {
     }
 
     /// Corrupts the layer that is unique to this image, directly in the registry's storage.
-    pub fn corrupt_layer(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    pub fn corrupt_layer(&self, name: &str, corrupt: impl FnOnce(&mut Vec<u8>)) {
         let storage = self.directory.path().join("registry/docker/registry/v2");
         let layers = std::fs::read_dir(storage.join("repositories").join(name).join("_layers/sha256"));
         // The blobs include the image configuration.
@@ -84,18 +84,18 @@ impl Registry {
         let largest = blobs.max_by_key(|path| path.metadata().map_or(0, |metadata| metadata.len()));
         let path = largest.expect("the image has a layer");
         let mut layer = std::fs::read(&path).expect("the layer is readable");
-        change(&mut layer);
+        corrupt(&mut layer);
         std::fs::write(path, layer).expect("the layer is writable");
     }
 
     /// Builds an image as an archive for the `load` key.
-    pub fn archive(&self, name: &str, script: &str, to: &Path) {
-        let layout = self.layout(name, script, &[]);
+    pub fn save_archive(&self, name: &str, script: &str, to: &Path) {
+        let layout = self.build_layout(name, script, &[]);
         let (from, to) = (format!("oci:{}:1", layout.display()), format!("docker-archive:{}:{name}", to.display()));
         run("skopeo", &["copy", "-q", "--insecure-policy", &from, &to]);
     }
 
-    fn layout(&self, name: &str, script: &str, config: &[&str]) -> PathBuf {
+    fn build_layout(&self, name: &str, script: &str, config: &[&str]) -> PathBuf {
         let file_name = name.replace(['/', ':'], "-");
         let (layout, bundle) =
             (self.directory.path().join(format!("{file_name}.layout")), self.directory.path().join(&file_name));
@@ -132,7 +132,7 @@ impl Drop for Registry {
 }
 
 /// Adds keys to the container configuration of a layout's only image.
-fn extend(layout: &Path, extensions: &serde_json::Map<String, Value>) {
+fn extend_config(layout: &Path, extensions: &serde_json::Map<String, Value>) {
     let read = |path: &Path| -> Value {
         let text = std::fs::read(path).expect("the layout file is readable");
         serde_json::from_slice(&text).expect("valid JSON")
@@ -143,11 +143,11 @@ fn extend(layout: &Path, extensions: &serde_json::Map<String, Value>) {
     };
     let write = |descriptor: &mut Value, value: &Value| {
         let text = serde_json::to_vec(value).expect("valid JSON");
-        let new = layout.join("blobs/sha256/new");
-        std::fs::write(&new, &text).expect("the layout is writable");
-        let sum = Command::new("sha256sum").arg(&new).output().expect("sha256sum runs");
+        let temp_path = layout.join("blobs/sha256/new");
+        std::fs::write(&temp_path, &text).expect("the layout is writable");
+        let sum = Command::new("sha256sum").arg(&temp_path).output().expect("sha256sum runs");
         let sum = String::from_utf8_lossy(&sum.stdout[..64]).into_owned();
-        std::fs::rename(&new, new.with_file_name(&sum)).expect("the layout is writable");
+        std::fs::rename(&temp_path, temp_path.with_file_name(&sum)).expect("the layout is writable");
         (descriptor["digest"], descriptor["size"]) = (format!("sha256:{sum}").into(), text.len().into());
     };
     let path = layout.join("index.json");
@@ -161,15 +161,16 @@ fn extend(layout: &Path, extensions: &serde_json::Map<String, Value>) {
 }
 
 /// A command in a lab host's network namespace, or in this machine's.
-fn command(program: &str, network: Option<&Path>) -> Command {
-    let Some(network) = network else { return Command::new(program) };
+fn command_in_netns(program: &str, netns: Option<&Path>) -> Command {
+    let Some(netns) = netns else { return Command::new(program) };
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", network.display())).arg(program);
+    command.arg(format!("--net={}", netns.display())).arg(program);
     command
 }
 
 fn run(program: &str, arguments: &[&str]) {
-    run_command(Command::new(program).args(arguments)).expect("the tool (installed by packaging/install-deps) succeeds");
+    run_command(Command::new(program).args(arguments))
+        .expect("the tool (installed by packaging/install-deps) succeeds");
 }
 
 fn run_command(command: &mut Command) -> Result<(), String> {

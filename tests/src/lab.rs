@@ -6,10 +6,10 @@
 //! shell exits, and the kernel removes the host's processes, mounts and links. The next test removes directories and
 //! cgroups that a killed test left behind. Needs root, iproute2, util-linux and nftables (`make deps`).
 
-mod booted;
-mod checks;
-mod fleet;
+mod ground_truth;
 mod host;
+mod lab_cluster;
+mod systemd_host;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -20,19 +20,19 @@ use std::sync::Mutex;
 
 use tempfile::TempDir;
 
-pub use booted::Booted;
-pub use checks::{Starts, running};
-pub use fleet::{CLIENT, LabCluster, server_text};
+pub use ground_truth::{StartLog, running_allocations};
 pub use host::Host;
+pub use lab_cluster::{CLIENT_CONFIG, LabCluster, server_config};
+pub use systemd_host::SystemdHost;
 pub use writer::Writer;
 
 /// The prefix of all lab directories; the PID of the test process follows it.
-const PREFIX: &str = "nomadd-hosts-";
+const DIR_PREFIX: &str = "nomadd-hosts-";
 
 /// The bridge and the state that all hosts share.
 pub struct Lab {
     directory: TempDir,
-    hosts: Mutex<u8>,
+    last_host_number: Mutex<u8>,
     /// Names of hosts that were ever disconnected.
     disconnected: Mutex<BTreeSet<String>>,
 }
@@ -41,7 +41,7 @@ pub struct Lab {
 ///
 /// # Panics
 /// If the test panics, or the machine does not allow namespaces.
-pub fn on_hosts<F: Future<Output = ()>>(test: impl FnOnce(Lab) -> F + Send + 'static) {
+pub fn with_lab<F: Future<Output = ()>>(test: impl FnOnce(Lab) -> F + Send + 'static) {
     let outcome = std::thread::spawn(move || {
         // The namespace is the thread's; all threads and processes that it starts inherit it.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET)
@@ -59,7 +59,7 @@ pub fn on_hosts<F: Future<Output = ()>>(test: impl FnOnce(Lab) -> F + Send + 'st
 impl Lab {
     fn new() -> Self {
         remove_leftovers();
-        let prefix = format!("{PREFIX}{}-", std::process::id());
+        let prefix = format!("{DIR_PREFIX}{}-", std::process::id());
         let directory = tempfile::Builder::new().prefix(&prefix).tempdir().expect("a temporary directory");
         for shared in ["shared", "bin"] {
             std::fs::create_dir(directory.path().join(shared)).expect("a directory of the lab");
@@ -68,15 +68,15 @@ impl Lab {
         ip("link add br0 type bridge");
         ip("addr add 10.77.0.254/24 dev br0");
         ip("link set br0 up");
-        Self { directory, hosts: Mutex::default(), disconnected: Mutex::default() }
+        Self { directory, last_host_number: Mutex::default(), disconnected: Mutex::default() }
     }
 
     /// Boots a host with the next address.
-    pub fn host(&self, name: &str) -> Host {
+    pub fn add_host(&self, name: &str) -> Host {
         Host::boot(self.directory.path(), name, self.next_number())
     }
     fn next_number(&self) -> u8 {
-        let mut last = self.hosts.lock().expect("the lock is not poisoned");
+        let mut last = self.last_host_number.lock().expect("the lock is not poisoned");
         *last += 1;
         *last
     }
@@ -85,29 +85,29 @@ impl Lab {
     }
 
     /// A directory that every host sees as `/tmp/shared`.
-    pub fn shared(&self) -> PathBuf {
+    pub fn shared_dir(&self) -> PathBuf {
         self.directory.path().join("shared")
     }
     /// Identifies this lab in the environment of tasks.
-    pub fn token(&self) -> String {
+    pub fn id(&self) -> String {
         self.directory.path().file_name().expect("the directory has a name").to_string_lossy().into_owned()
     }
     /// Disconnects or reconnects a host at the bridge; its own interface keeps its address.
-    pub fn link(&self, host: &Host, up: bool) {
+    pub fn set_link(&self, host: &Host, up: bool) {
         if !up {
             self.disconnected.lock().expect("the lock is not poisoned").insert(host.name().to_owned());
         }
         ip(&format!("link set v{} {}", host.number(), if up { "up" } else { "down" }));
     }
     /// Whether the host was ever disconnected, in which case the servers may have missed its reports.
-    fn was_cut(&self, host: &str) -> bool {
+    fn was_disconnected(&self, host: &str) -> bool {
         self.disconnected.lock().expect("the lock is not poisoned").contains(host)
     }
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        remove_cgroups(&self.shared());
+        remove_allocation_cgroups(&self.shared_dir());
     }
 }
 
@@ -122,25 +122,25 @@ fn remove_leftovers() {
     let entries = std::fs::read_dir(std::env::temp_dir()).expect("a temporary directory").flatten();
     for path in entries.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let Some(rest) = name.strip_prefix(PREFIX) else { continue };
+        let Some(rest) = name.strip_prefix(DIR_PREFIX) else { continue };
         let pid = rest.split('-').next().and_then(|pid| pid.parse::<u32>().ok());
         if pid.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
-            remove_cgroups(&path.join("shared"));
-            remove_own_cgroups(&name);
-            let _gone = std::fs::remove_dir_all(&path);
+            remove_allocation_cgroups(&path.join("shared"));
+            remove_cgroups_with_prefix(&name);
+            let _ignored = std::fs::remove_dir_all(&path);
         }
     }
 }
 
 /// Removes the cgroups of started allocations, which powered-off hosts leave behind empty.
-fn remove_cgroups(shared: &Path) {
-    let started = Starts::read(shared);
+fn remove_allocation_cgroups(shared: &Path) {
+    let started = StartLog::read(shared);
     let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
     for tasks in hierarchies.flatten().map(|entry| entry.path().join("nomad.slice")) {
         for entry in std::fs::read_dir(tasks).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if started.ids().any(|id| name.starts_with(id)) {
-                let _gone = std::fs::remove_dir(entry.path());
+                let _ignored = std::fs::remove_dir(entry.path());
             }
         }
     }
@@ -148,22 +148,22 @@ fn remove_cgroups(shared: &Path) {
 
 /// Removes the cgroups with this prefix: those of a systemd host or a whole lab. Their processes have exited or are
 /// exiting.
-fn remove_own_cgroups(prefix: &str) {
+fn remove_cgroups_with_prefix(prefix: &str) {
     let Ok(entries) = std::fs::read_dir("/sys/fs/cgroup") else { return };
     let roots = entries.flatten().map(|entry| entry.path()).chain([PathBuf::from("/sys/fs/cgroup")]);
     for root in roots {
         for entry in std::fs::read_dir(&root).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(prefix) {
-                remove_tree(&entry.path());
+                remove_cgroup_tree(&entry.path());
             }
         }
     }
 }
 
 /// Removes a cgroup and its descendants once their last processes have exited.
-fn remove_tree(cgroup: &Path) {
+fn remove_cgroup_tree(cgroup: &Path) {
     let children = std::fs::read_dir(cgroup).into_iter().flatten().flatten().map(|entry| entry.path());
-    children.filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| remove_tree(&path));
+    children.filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| remove_cgroup_tree(&path));
     for _ in 0..200 {
         match std::fs::remove_dir(cgroup) {
             Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {

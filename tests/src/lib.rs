@@ -10,10 +10,10 @@ pub mod hosts;
 pub mod image;
 pub mod lab;
 pub mod load;
-pub mod machine;
-pub mod nodes;
 pub mod process;
-pub mod shared;
+pub mod scenarios;
+pub mod simulation;
+pub mod vm;
 pub mod wait;
 
 pub use agent::Agent;

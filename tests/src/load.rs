@@ -1,6 +1,6 @@
 //! Cluster load tests with real servers and simulated nodes. Used by the benchmarks, and at a small scale by a test.
 
 pub mod c1m;
-pub mod cost;
 pub mod http;
 pub mod simulated;
+pub mod usage;

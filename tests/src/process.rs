@@ -3,37 +3,37 @@
 use std::path::Path;
 
 /// Whether a process with this id runs (a zombie does not).
-pub fn runs(pid: u32) -> bool {
+pub fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name, which is in parentheses and may hold anything.
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }
 
 /// The ids of all processes.
-pub fn all() -> Vec<u32> {
+pub fn all_pids() -> Vec<u32> {
     let entries = std::fs::read_dir("/proc").expect("/proc is readable").flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// Processes whose environment contains a text, such as the path of an allocation.
 pub fn with_environment(text: &str) -> Vec<u32> {
-    let contains = |pid: &u32| contains(Path::new(&format!("/proc/{pid}/environ")), text.as_bytes());
-    all().into_iter().filter(|pid| *pid != std::process::id()).filter(contains).collect()
+    let contains = |pid: &u32| file_contains(Path::new(&format!("/proc/{pid}/environ")), text.as_bytes());
+    all_pids().into_iter().filter(|pid| *pid != std::process::id()).filter(contains).collect()
 }
 
 /// Whether a file contains these bytes.
-pub fn contains(path: &Path, needle: &[u8]) -> bool {
+pub fn file_contains(path: &Path, needle: &[u8]) -> bool {
     let bytes = std::fs::read(path).unwrap_or_default();
     !needle.is_empty() && bytes.windows(needle.len()).any(|window| window == needle)
 }
 
 /// The live children of a process.
 pub fn children(parent: u32) -> Vec<u32> {
-    all().into_iter().filter(|pid| self::parent(*pid) == Some(parent)).collect()
+    all_pids().into_iter().filter(|pid| self::parent(*pid) == Some(parent)).collect()
 }
 
 /// The value of a variable in a process's environment.
-pub fn variable(pid: u32, name: &str) -> Option<String> {
+pub fn env_var(pid: u32, name: &str) -> Option<String> {
     let bytes = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
     let entries = bytes.split(|byte| *byte == 0).map(String::from_utf8_lossy);
     entries.into_iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))

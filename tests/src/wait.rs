@@ -7,26 +7,31 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The default timeout, far above what a loaded machine needs. Only a failing test waits this long.
-const DEADLINE: Duration = Duration::from_secs(300);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Polls until the closure returns `Ok`; panics with the last error on timeout.
-pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(what: &str, condition: impl FnMut() -> F) -> T {
-    until_within(DEADLINE, what, condition).await
+pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(
+    description: &str,
+    condition: impl FnMut() -> F,
+) -> T {
+    until_with_timeout(DEFAULT_TIMEOUT, description, condition).await
 }
 
 /// Like [`until`], with a custom timeout for slow operations.
-pub async fn until_within<T, E: Debug, F: Future<Output = Result<T, E>>>(
-    limit: Duration,
-    what: &str,
+pub async fn until_with_timeout<T, E: Debug, F: Future<Output = Result<T, E>>>(
+    timeout: Duration,
+    description: &str,
     mut condition: impl FnMut() -> F,
 ) -> T {
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     loop {
         match condition().await {
             Ok(found) => return found,
-            Err(seen) if Instant::now() > deadline => panic!("{what}: not within {limit:?}; last seen: {seen:?}"),
+            Err(last_error) if Instant::now() > deadline => {
+                panic!("{description}: not within {timeout:?}; last seen: {last_error:?}")
+            }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }

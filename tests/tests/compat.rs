@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use nomadd_tests::cluster::ExtraConfig;
-use nomadd_tests::ctl::{ctl, value};
+use nomadd_tests::ctl::{ctl, parse_value};
 use nomadd_tests::{Agent, Cluster};
 
 /// The oldest Go that the client builds with.
-const GO: (u32, u32) = (1, 26);
+const MIN_GO_VERSION: (u32, u32) = (1, 26);
 
 /// The installed Go's version, when there is one.
 fn go_version() -> Option<(u32, u32)> {
@@ -21,13 +21,21 @@ fn go_version() -> Option<(u32, u32)> {
 }
 
 /// Runs the selected Go tests, or reports a skip without a suitable Go. `log` is printed when they fail.
-async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() -> String) {
+async fn run_go_tests(selection: [&str; 2], variables: &[(&str, String)], log: impl Fn() -> String) {
     match go_version() {
-        Some(found) if found >= GO => {}
+        Some(found) if found >= MIN_GO_VERSION => {}
         found => {
-            let seen = found.map_or("no Go".to_owned(), |(major, minor)| format!("Go {major}.{minor}"));
-            assert!(std::env::var("CI").as_deref() != Ok("true"), "{seen} is installed; CI needs Go {}.{}", GO.0, GO.1);
-            println!("skipped: {seen} is installed; Nomad's API client needs Go {}.{}", GO.0, GO.1);
+            let installed = found.map_or("no Go".to_owned(), |(major, minor)| format!("Go {major}.{minor}"));
+            assert!(
+                std::env::var("CI").as_deref() != Ok("true"),
+                "{installed} is installed; CI needs Go {}.{}",
+                MIN_GO_VERSION.0,
+                MIN_GO_VERSION.1
+            );
+            println!(
+                "skipped: {installed} is installed; Nomad's API client needs Go {}.{}",
+                MIN_GO_VERSION.0, MIN_GO_VERSION.1
+            );
             return;
         }
     }
@@ -38,7 +46,7 @@ async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() ->
     }
     let output = command
         .args(["test", "-count=1", "-timeout=1h", "-mod=readonly"])
-        .args(which)
+        .args(selection)
         .arg("./...")
         .current_dir(directory)
         .envs(variables.iter().map(|(name, value)| (name, value)))
@@ -52,45 +60,47 @@ async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nomads_go_client_drives_every_endpoint() {
+async fn go_client_works_with_every_endpoint() {
     let agent = Agent::dev().await;
-    drive(["-skip", "^Test(Cluster|ACL)"], &[("NOMAD_ADDR", agent.address())], || agent.log()).await;
+    run_go_tests(["-skip", "^Test(Cluster|ACL)"], &[("NOMAD_ADDR", agent.address())], || agent.log()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nomads_go_client_drives_a_cluster() {
-    let key = ctl("http://127.0.0.1:1", &["operator", "gossip", "keyring", "generate"], Path::new("/")).await.ok();
-    let more = ExtraConfig {
+async fn go_client_works_with_a_cluster() {
+    let key =
+        ctl("http://127.0.0.1:1", &["operator", "gossip", "keyring", "generate"], Path::new("/")).await.expect_ok();
+    let extra = ExtraConfig {
         server: format!("  encrypt = \"{}\"\n", key.trim()),
         server_preamble: "enable_debug = true\n".to_owned(),
         client_preamble: "enable_debug = true\n".to_owned(),
     };
     // Each endpoint is called once; with one server the leader cannot change meanwhile.
-    let alone = Cluster::form_with(1, 1, &more).await;
+    let single_server = Cluster::form_with(1, 1, &extra).await;
     // A client-only agent responds like any other. Tests that expect a single server are left out.
-    let client = &alone.clients[0];
-    let single = "^(TestCluster.*|TestACL.*|TestTheAgent|TestTheOperator|TestStatusAndRegions)$";
-    drive(["-skip", single], &[("NOMAD_ADDR", client.address())], || client.log()).await;
-    drop(alone);
-    let cluster = Cluster::form_with(3, 1, &more).await;
+    let client = &single_server.clients[0];
+    let skipped_tests = "^(TestCluster.*|TestACL.*|TestTheAgent|TestTheOperator|TestStatusAndRegions)$";
+    run_go_tests(["-skip", skipped_tests], &[("NOMAD_ADDR", client.address())], || client.log()).await;
+    drop(single_server);
+    let cluster = Cluster::form_with(3, 1, &extra).await;
     let follower = &cluster.servers[(cluster.leader().await + 1) % 3];
     let variables = [("NOMAD_ADDR", follower.address()), ("COMPAT_CLIENT", cluster.clients[0].address())];
-    drive(["-run", "^TestCluster"], &variables, || follower.log()).await;
+    run_go_tests(["-run", "^TestCluster"], &variables, || follower.log()).await;
 }
 
-const WITH_ACLS: &str = "acl {\n  enabled = true\n}\n";
+const ACL_CONFIG: &str = "acl {\n  enabled = true\n}\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nomads_go_client_manages_acls_variables_and_identities() {
-    let agent = Agent::start(&["-dev"], WITH_ACLS).await;
-    let token = value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
-    drive(["-run", "^TestACL"], &[("NOMAD_ADDR", agent.address()), ("NOMAD_TOKEN", token)], || agent.log()).await;
+async fn go_client_manages_acls_variables_and_identities() {
+    let agent = Agent::start(&["-dev"], ACL_CONFIG).await;
+    let token = parse_value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
+    run_go_tests(["-run", "^TestACL"], &[("NOMAD_ADDR", agent.address()), ("NOMAD_TOKEN", token)], || agent.log())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: installs python-nomad with pip"]
 async fn python_nomad_manages_acls_variables_and_identities() {
-    let agent = Agent::start(&["-dev"], WITH_ACLS).await;
+    let agent = Agent::start(&["-dev"], ACL_CONFIG).await;
     let packages = tempfile::tempdir().unwrap();
     let target = format!("--target={}", packages.path().display());
     for arguments in [&["pip", "install", "-q", &target, "-r", "requirements.txt"][..], &["unittest"]] {

@@ -4,17 +4,17 @@
 
 mod hosts {
     pub mod adopted;
+    pub mod benchmarks;
     pub mod bridge;
     pub mod clocks;
-    pub mod contained;
-    pub mod deaths;
+    pub mod containers;
+    pub mod crashes;
     pub mod doctor;
     pub mod first_cluster;
     pub mod hello;
     pub mod ipv6;
     pub mod limits;
     pub mod logs;
-    pub mod measured;
     pub mod migrate;
     pub mod mysql;
     pub mod network;

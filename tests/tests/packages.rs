@@ -18,12 +18,12 @@ use std::process::Command;
 use nomadd_tests::agent::binary;
 
 /// The root of the repository.
-fn tree() -> PathBuf {
+fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn output_of(command: &mut Command) -> String {
+fn run_ok(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {}\n{text}", output.status);
@@ -31,7 +31,7 @@ fn output_of(command: &mut Command) -> String {
 }
 
 /// Whether a program is installed. If not, the test is reported as skipped, or fails in CI.
-fn has(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let found = std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).any(|directory| directory.join(program).is_file()));
     assert!(found || std::env::var("CI").is_err(), "{program} is missing; run packaging/install-deps");
@@ -43,7 +43,7 @@ fn has(program: &str) -> bool {
 
 /// Whether this runs as root, which installing packages requires.
 fn is_root() -> bool {
-    let root = output_of(Command::new("id").arg("-u")).trim() == "0";
+    let root = run_ok(Command::new("id").arg("-u")).trim() == "0";
     if !root {
         eprintln!("skipped: only root installs packages");
     }
@@ -51,10 +51,10 @@ fn is_root() -> bool {
 }
 
 /// Builds a package of this build's binaries in a directory.
-fn build(kind: &str, version: &str, directory: &Path) -> PathBuf {
+fn build_package(kind: &str, version: &str, directory: &Path) -> PathBuf {
     let binaries = binary("nomadd-executor");
-    let text = output_of(
-        Command::new(tree().join("packaging/make-packages"))
+    let text = run_ok(
+        Command::new(repo_root().join("packaging/make-packages"))
             .args([kind.as_ref(), binaries.parent().unwrap().as_os_str(), directory.as_os_str()])
             .envs([("NOMADD_COMPRESSION", "none"), ("NOMADD_PAYLOAD", "w0.gzdio"), ("NOMADD_VERSION", version)]),
     );

@@ -35,6 +35,7 @@ mod scenario {
     pub mod first_session;
     pub mod gossip;
     pub mod hcl1;
+    pub mod host_failure;
     pub mod host_volumes;
     pub mod hostile_containers;
     pub mod https;
@@ -54,18 +55,17 @@ mod scenario {
     pub mod pytechco;
     pub mod readoption;
     pub mod real_consul;
-    pub mod refused;
     pub mod regions;
     pub mod registries;
     pub mod rollouts;
     pub mod secrets;
     pub mod snapshot;
+    pub mod startup_errors;
     pub mod task_inputs;
     pub mod templates;
     pub mod ui;
     pub mod update;
     pub mod upgrade;
-    pub mod vanish;
     pub mod variables;
     pub mod vault;
     pub mod volumes;

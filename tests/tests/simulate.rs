@@ -35,7 +35,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use simulate::history::check_the_checker;
+use simulate::history::self_test;
 use simulate::mutant::Mutant;
 use simulate::run::{Outcome, catch_panics, simulate as run};
 
@@ -48,23 +48,23 @@ With MUTANT: plants that defect and exits 0 as soon as a seed finds it, and 1 if
 make simulate-mutants prints the names.";
 
 /// How many seeds may be needed to find a mutant.
-const MUTANT_SEEDS: u64 = 200;
+const MAX_SEEDS_PER_MUTANT: u64 = 200;
 
-fn threads() -> usize {
+fn thread_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Runs seeds on all cores until one fails, and returns the lowest failing seed.
 fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome)>, BTreeMap<&'static str, u64>) {
     let next = Arc::new(AtomicU64::new(first));
-    let found: Arc<Mutex<Option<(u64, Outcome)>>> = Arc::default();
+    let failure: Arc<Mutex<Option<(u64, Outcome)>>> = Arc::default();
     let totals: Arc<Mutex<BTreeMap<&'static str, u64>>> = Arc::default();
     std::thread::scope(|scope| {
-        for _ in 0..threads() {
+        for _ in 0..thread_count() {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::SeqCst);
-                    if seed >= first + count || found.lock().unwrap().is_some() {
+                    if seed >= first + count || failure.lock().unwrap().is_some() {
                         return;
                     }
                     let outcome = run(seed, mutant);
@@ -72,9 +72,9 @@ fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Ou
                         *totals.lock().unwrap().entry(counter).or_default() += occurrences;
                     }
                     if !outcome.violations.is_empty() {
-                        let mut found = found.lock().unwrap();
-                        if found.as_ref().is_none_or(|(before, _)| seed < *before) {
-                            *found = Some((seed, outcome));
+                        let mut failure = failure.lock().unwrap();
+                        if failure.as_ref().is_none_or(|(lowest, _)| seed < *lowest) {
+                            *failure = Some((seed, outcome));
                         }
                         return;
                     }
@@ -82,9 +82,9 @@ fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Ou
             });
         }
     });
-    let found = found.lock().unwrap().take();
+    let failure = failure.lock().unwrap().take();
     let totals = totals.lock().unwrap().clone();
-    (found, totals)
+    (failure, totals)
 }
 
 fn report_outcome(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, lines: usize) {
@@ -104,8 +104,8 @@ fn check_seeds(first: u64, count: u64) -> bool {
         report_outcome(seed, &outcome, None, 60);
         return false;
     }
-    let took = started_at.elapsed().as_secs_f64();
-    println!("{count} seeds from {first} on passed: {took:.1} s, {:.1} seeds/s; {totals:?}", count as f64 / took);
+    let seconds = started_at.elapsed().as_secs_f64();
+    println!("{count} seeds from {first} on passed: {seconds:.1} s, {:.1} seeds/s; {totals:?}", count as f64 / seconds);
     true
 }
 
@@ -143,7 +143,7 @@ fn is_deterministic(seed: u64) -> bool {
 
 fn main() -> ExitCode {
     catch_panics();
-    check_the_checker();
+    self_test();
     let (mut count, mut first, mut mutant, mut quiet) = (None, None, None, false);
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -153,7 +153,7 @@ fn main() -> ExitCode {
             "--seed" => first = number(),
             "--mutant" => {
                 let name = arguments.next().unwrap_or_default();
-                let Some(found) = Mutant::of(&name) else {
+                let Some(found) = Mutant::from_name(&name) else {
                     eprintln!("there is no mutant {name:?}; make simulate-mutants prints the names");
                     return ExitCode::from(2);
                 };
@@ -173,8 +173,9 @@ fn main() -> ExitCode {
     }
     let passed = match (count, first, mutant) {
         (None, None, None) => {
-            let all = check_seeds(1, 100) && is_deterministic(7) && is_deterministic(8);
-            all && Mutant::ALL.iter().filter(|mutant| !finds_mutant(**mutant, 1, MUTANT_SEEDS)).count() == 0
+            let seeds_passed = check_seeds(1, 100) && is_deterministic(7) && is_deterministic(8);
+            seeds_passed
+                && Mutant::ALL.iter().filter(|mutant| !finds_mutant(**mutant, 1, MAX_SEEDS_PER_MUTANT)).count() == 0
         }
         (None, Some(seed), None) => {
             let outcome = run(seed, None);
@@ -192,7 +193,7 @@ fn main() -> ExitCode {
             report_outcome(seed, &outcome, Some(mutant), usize::MAX);
             !outcome.violations.is_empty()
         }
-        (count, first, Some(mutant)) => finds_mutant(mutant, first.unwrap_or(1), count.unwrap_or(MUTANT_SEEDS)),
+        (count, first, Some(mutant)) => finds_mutant(mutant, first.unwrap_or(1), count.unwrap_or(MAX_SEEDS_PER_MUTANT)),
         (count, first, None) => check_seeds(first.unwrap_or(1), count.unwrap_or(100)),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -52,20 +52,20 @@ impl Acl {
 }
 
 /// Prints an object in the requested output format, or by default with `format_text`.
-fn show<T: Serialize>(object: &T, output: &Output, text: impl FnOnce(&T) -> String) -> CommandResult {
+fn print_object<T: Serialize>(object: &T, output: &Output, format_text: impl FnOnce(&T) -> String) -> CommandResult {
     if !output.print(object)? {
-        println!("{}", text(object));
+        println!("{}", format_text(object));
     }
     Ok(0)
 }
 
 /// Formats a time as Go does: `2026-11-21 03:03:53.091365508 +0000 UTC`.
-fn time(time: Time) -> String {
+fn format_time(time: Time) -> String {
     time.to_rfc3339().replace('T', " ").replace('Z', " +0000 UTC")
 }
 
 /// Parses the value of a flag such as `-ttl`.
-fn duration(text: &str) -> Result<nomadd_model::Duration, String> {
+fn parse_duration(text: &str) -> Result<nomadd_model::Duration, String> {
     let parsed = nomadd_model::Duration::parse(text).ok().filter(|duration| duration.0 >= 0);
     parsed.ok_or_else(|| "a duration such as 30m or 8h is expected".to_owned())
 }

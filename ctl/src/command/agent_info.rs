@@ -17,8 +17,8 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("querying agent info", &error);
-    let value = context.client.call::<Value>(Request::get("/v1/agent/self")).await.map_err(failed)?.value;
+    let to_failure = |error: ApiError| Failure::request("querying agent info", &error);
+    let value = context.client.call::<Value>(Request::get("/v1/agent/self")).await.map_err(to_failure)?.value;
     // These keys are lower case only in the JSON. Templates use the Go field names.
     let value = match args.output.template {
         Some(_) => json!({ "Config": value["config"], "Member": value["member"], "Stats": value["stats"] }),
@@ -28,7 +28,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         print!("{text}");
         return Ok(0);
     }
-    let agent: AgentSelf = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
+    let agent: AgentSelf = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
     for (section, stats) in &agent.stats {
         println!("{section}");
         for (name, value) in stats {

@@ -1,11 +1,11 @@
 //! The `alloc` command group.
 
 pub mod checks;
-pub mod choose;
 pub mod exec;
 pub mod fs;
 pub mod logs;
 pub mod restart;
+pub mod select;
 pub mod signal;
 pub mod status;
 pub mod stop;

@@ -3,18 +3,18 @@
 use crate::failure::Failure;
 
 /// Requires exactly one argument.
-pub fn one<'a>(words: &'a [String], placeholder: &str, command: &str) -> Result<&'a str, Failure> {
-    match words {
-        [word] => Ok(word),
+pub fn exactly_one<'a>(args: &'a [String], placeholder: &str, command: &str) -> Result<&'a str, Failure> {
+    match args {
+        [arg] => Ok(arg),
         _ => Err(Failure::usage(&format!("This command takes one argument: {placeholder}"), command)),
     }
 }
 
 /// Requires at most one argument.
-pub fn optional<'a>(words: &'a [String], placeholder: &str, command: &str) -> Result<Option<&'a str>, Failure> {
-    match words {
+pub fn at_most_one<'a>(args: &'a [String], placeholder: &str, command: &str) -> Result<Option<&'a str>, Failure> {
+    match args {
         [] => Ok(None),
-        [word] => Ok(Some(word)),
+        [arg] => Ok(Some(arg)),
         _ => Err(Failure::usage(&format!("This command takes either no arguments or one: {placeholder}"), command)),
     }
 }

@@ -7,7 +7,7 @@ use nomadd_model::{AgentSelf, Duration};
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::failure::{CommandResult, chain};
+use crate::failure::{CommandResult, format_error_chain};
 
 const WARNING: u8 = 1;
 const CRITICAL: u8 = 2;
@@ -25,23 +25,28 @@ pub struct Args {
 
 /// Runs the checks and prints the first failure.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let report = |problem: Problem| {
-        if let Some(text) = &problem.text {
+    let report = |failure: CheckFailure| {
+        if let Some(text) = &failure.message {
             println!("{text}");
         }
-        Ok(problem.code)
+        Ok(failure.code)
     };
     let agent = match context.client.call::<AgentSelf>(Request::get("/v1/agent/self")).await {
         Ok(response) => response.value,
-        Err(error) => return report(Problem::critical(format!("unable to query agent info: {}", chain(&error)))),
+        Err(error) => {
+            return report(CheckFailure::critical(format!(
+                "unable to query agent info: {}",
+                format_error_chain(&error)
+            )));
+        }
     };
-    if let Err(problem) = check_stats(&agent.stats, &args) {
-        return report(problem);
+    if let Err(failure) = check_stats(&agent.stats, &args) {
+        return report(failure);
     }
     // A client forwards this request, so any response shows that it can reach a server.
     match context.client.call::<Value>(Request::get("/v1/status/leader")).await {
         Err(error) if !matches!(error, ApiError::Decode(_)) => {
-            report(Problem::critical(format!("no server responds: {}", chain(&error))))
+            report(CheckFailure::critical(format!("no server responds: {}", format_error_chain(&error))))
         }
         _ => Ok(0),
     }
@@ -49,40 +54,40 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 
 /// A failed check and its exit code.
 #[derive(Debug, PartialEq, Eq)]
-struct Problem {
+struct CheckFailure {
     code: u8,
-    text: Option<String>,
+    message: Option<String>,
 }
 
-impl Problem {
-    fn critical(text: String) -> Self {
-        Self { code: CRITICAL, text: Some(text) }
+impl CheckFailure {
+    fn critical(message: String) -> Self {
+        Self { code: CRITICAL, message: Some(message) }
     }
 }
 
 /// Checks the statistics that the agent reports.
-fn check_stats(stats: &BTreeMap<String, BTreeMap<String, String>>, args: &Args) -> Result<(), Problem> {
+fn check_stats(stats: &BTreeMap<String, BTreeMap<String, String>>, args: &Args) -> Result<(), CheckFailure> {
     if stats.contains_key("nomad") {
-        let known = stats.get("raft").and_then(|raft| raft.get("num_peers")?.parse().ok()).unwrap_or(0);
-        return require_count("peers", known, args.min_peers);
+        let peer_count = stats.get("raft").and_then(|raft| raft.get("num_peers")?.parse().ok()).unwrap_or(0);
+        return require_count("peers", peer_count, args.min_peers);
     }
-    let Some(client) = stats.get("client") else { return Err(Problem { code: WARNING, text: None }) };
+    let Some(client) = stats.get("client") else { return Err(CheckFailure { code: WARNING, message: None }) };
     let duration = |name: &str| client.get(name).and_then(|text| Duration::parse(text).ok());
-    if let (Some(last), Some(ttl)) = (duration("last_heartbeat"), duration("heartbeat_ttl"))
-        && last > ttl
+    if let (Some(last_heartbeat), Some(ttl)) = (duration("last_heartbeat"), duration("heartbeat_ttl"))
+        && last_heartbeat > ttl
     {
-        let text = format!("last heartbeat was \"{last}\" time ago, expected heartbeat ttl: \"{ttl}\"");
-        return Err(Problem::critical(text));
+        let text = format!("last heartbeat was \"{last_heartbeat}\" time ago, expected heartbeat ttl: \"{ttl}\"");
+        return Err(CheckFailure::critical(text));
     }
     let servers = client.get("known_servers").map(String::as_str).unwrap_or_default();
     require_count("servers", servers.split(',').filter(|server| !server.is_empty()).count(), args.min_servers)
 }
 
-fn require_count(what: &str, known: usize, expected: usize) -> Result<(), Problem> {
-    if known >= expected {
+fn require_count(kind: &str, actual: usize, expected: usize) -> Result<(), CheckFailure> {
+    if actual >= expected {
         return Ok(());
     }
-    Err(Problem::critical(format!("known {what}: {known}, is less than expected number of {what}: {expected}")))
+    Err(CheckFailure::critical(format!("known {kind}: {actual}, is less than expected number of {kind}: {expected}")))
 }
 
 #[cfg(test)]
@@ -97,7 +102,7 @@ mod tests {
             if section == "raft" {
                 stats.insert("nomad".to_owned(), BTreeMap::new());
             }
-            let expected = expected.map_err(|text| Problem::critical(text.to_owned()));
+            let expected = expected.map_err(|text| CheckFailure::critical(text.to_owned()));
             assert_eq!(check_stats(&stats, &Args { min_peers: 2, min_servers: 1 }), expected, "{section}");
         };
         check("raft", &[("num_peers", "2")], Ok(()));

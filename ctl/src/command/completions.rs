@@ -13,6 +13,6 @@ pub struct Args {
 
 /// Writes the completions to standard output.
 pub fn run(args: Args) -> CommandResult {
-    clap_complete::generate(args.shell, &mut crate::cli::tree(), "nomadctl", &mut std::io::stdout());
+    clap_complete::generate(args.shell, &mut crate::cli::command_tree(), "nomadctl", &mut std::io::stdout());
     Ok(0)
 }

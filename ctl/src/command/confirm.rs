@@ -8,12 +8,12 @@ use crate::failure::Failure;
 const MAX_ANSWER_BYTES: u64 = 1024;
 
 /// Prompts for confirmation. Only `y` and `yes` confirm.
-pub fn ask(question: &str) -> Result<bool, Failure> {
+pub fn prompt(question: &str) -> Result<bool, Failure> {
     print!("{question} [y/N] ");
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
-    let read = std::io::stdin().lock().take(MAX_ANSWER_BYTES).read_line(&mut answer);
-    match read {
+    let result = std::io::stdin().lock().take(MAX_ANSWER_BYTES).read_line(&mut answer);
+    match result {
         Ok(0) => Err(Failure::new("Failed to parse answer: EOF")),
         Err(error) => Err(Failure::new(format!("Failed to parse answer: {error}"))),
         Ok(_) => match answer.trim() {

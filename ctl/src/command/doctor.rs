@@ -18,8 +18,8 @@ pub struct Args {
 
 /// Executes `nomadd doctor`. Returns 2, meaning that nothing was checked, if nomadd is missing.
 pub fn run(args: Args) -> CommandResult {
-    let mut words: Vec<String> = args.config.iter().map(|path| format!("-config={}", path.display())).collect();
-    words.extend(args.json.then(|| "-json".to_owned()));
-    agent::exec("doctor", &words);
+    let mut arguments: Vec<String> = args.config.iter().map(|path| format!("-config={}", path.display())).collect();
+    arguments.extend(args.json.then(|| "-json".to_owned()));
+    agent::exec("doctor", &arguments);
     Ok(2)
 }

@@ -21,14 +21,16 @@ pub fn with_namespace(context: &Context, namespace: &str) -> Context {
 }
 
 /// Resolves an allocation ID prefix.
-pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Result<AllocationListStub, Failure> {
+pub async fn allocation(context: &Context, prefix: &str, id_length: IdLength) -> Result<AllocationListStub, Failure> {
     let id = |found: &AllocationListStub| found.id.to_string();
     let found = list_by_prefix(&context.client, "/v1/allocations", prefix, id, "querying allocation").await?;
-    let verbose = length == IdLength::Full;
+    let verbose = id_length == IdLength::Full;
     only_match(
         found,
         || format!("No allocation(s) with prefix or id {prefix:?} found"),
-        |many| format!("Prefix matched multiple allocations\n\n{}", allocations::table(many, verbose, text::now())),
+        |matches| {
+            format!("Prefix matched multiple allocations\n\n{}", allocations::table(matches, verbose, text::now()))
+        },
     )
 }
 
@@ -36,17 +38,20 @@ pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Re
 pub async fn node(
     context: &Context,
     prefix: &str,
-    length: IdLength,
+    id_length: IdLength,
     action: &str,
-    none: &str,
+    id_label: &str,
 ) -> Result<NodeListStub, Failure> {
     let id = |found: &NodeListStub| found.id.to_string();
     let found = list_by_prefix(&context.client, "/v1/nodes", prefix, id, action).await?;
     only_match(
         found,
-        || format!("No node(s) with {none} {prefix:?} found"),
-        |many| {
-            format!("Prefix matched multiple nodes\n\n{}", super::node::list::table(many, length, Default::default()))
+        || format!("No node(s) with {id_label} {prefix:?} found"),
+        |matches| {
+            format!(
+                "Prefix matched multiple nodes\n\n{}",
+                super::node::list::format_table(matches, id_length, Default::default())
+            )
         },
     )
 }
@@ -62,25 +67,27 @@ pub async fn local_node_id(context: &Context) -> Result<String, Failure> {
 }
 
 /// Resolves an evaluation ID prefix.
-pub async fn evaluation(context: &Context, prefix: &str, length: IdLength) -> Result<Evaluation, Failure> {
+pub async fn evaluation(context: &Context, prefix: &str, id_length: IdLength) -> Result<Evaluation, Failure> {
     let id = |found: &Evaluation| found.id.to_string();
     let found = list_by_prefix(&context.client, "/v1/evaluations", prefix, id, "querying evaluation").await?;
     only_match(
         found,
         || format!("No evaluation(s) with prefix or id {prefix:?} found"),
-        |many| format!("Prefix matched multiple evaluations\n\n{}", super::eval::list::table(many, length)),
+        |matches| {
+            format!("Prefix matched multiple evaluations\n\n{}", super::eval::list::format_table(matches, id_length))
+        },
     )
 }
 
 /// Resolves a deployment ID prefix.
-pub async fn deployment(context: &Context, prefix: &str, length: IdLength) -> Result<Deployment, Failure> {
+pub async fn deployment(context: &Context, prefix: &str, id_length: IdLength) -> Result<Deployment, Failure> {
     let id = |found: &Deployment| found.id.to_string();
     let found = list_by_prefix(&context.client, "/v1/deployments", prefix, id, "retrieving deployment").await?;
-    let none = || format!("Error retrieving deployment: Deployment ID {prefix:?} matched no deployments");
-    only_match(found, none, |many| {
+    let no_match_message = || format!("Error retrieving deployment: Deployment ID {prefix:?} matched no deployments");
+    only_match(found, no_match_message, |matches| {
         format!(
             "Error retrieving deployment: ambiguous deployment ID {prefix:?}\n\n{}",
-            deployment::table(many, length)
+            deployment::table(matches, id_length)
         )
     })
 }
@@ -89,14 +96,16 @@ pub async fn deployment(context: &Context, prefix: &str, length: IdLength) -> Re
 pub async fn scaling_policy(
     context: &Context,
     prefix: &str,
-    length: IdLength,
+    id_length: IdLength,
 ) -> Result<ScalingPolicyListStub, Failure> {
     let id = |found: &ScalingPolicyListStub| found.id.to_string();
     let found = list_by_prefix(&context.client, "/v1/scaling/policies", prefix, id, "querying scaling policy").await?;
     only_match(
         found,
         || format!("No scaling policies with prefix or id {prefix:?} found"),
-        |many| format!("Prefix matched multiple scaling policies\n\n{}", super::scaling::table(many, length)),
+        |matches| {
+            format!("Prefix matched multiple scaling policies\n\n{}", super::scaling::format_table(matches, id_length))
+        },
     )
 }
 
@@ -156,20 +165,24 @@ mod tests {
     #[test]
     fn an_ambiguous_prefix_fails_and_lists_the_matches() {
         let resolve = |ids: &[&str]| {
-            only_match(ids.iter().map(|id| (*id).to_owned()).collect(), || "none".to_owned(), |many| many.join(" "))
+            only_match(
+                ids.iter().map(|id| (*id).to_owned()).collect(),
+                || "none".to_owned(),
+                |ambiguous| ambiguous.join(" "),
+            )
         };
         assert_eq!(resolve(&["6a31"]).unwrap(), "6a31");
         assert_eq!(resolve(&[]).unwrap_err().message, "none");
-        let many = resolve(&["6a12", "6a31"]).unwrap_err();
-        assert_eq!((many.code, many.message.as_str()), (1, "6a12 6a31"));
+        let ambiguous = resolve(&["6a12", "6a31"]).unwrap_err();
+        assert_eq!((ambiguous.code, ambiguous.message.as_str()), (1, "6a12 6a31"));
     }
 
     #[test]
     fn an_odd_length_prefix_is_sent_without_its_last_digit() {
-        for (prefix, sent) in
+        for (prefix, expected) in
             [("6a", "6a"), ("6a3", "6a"), ("de10d033-0", "de10d033-"), ("de10d033-", "de10d033"), ("zzz", "zz")]
         {
-            assert_eq!(even_prefix(prefix), sent);
+            assert_eq!(even_prefix(prefix), expected);
         }
     }
 }

@@ -37,7 +37,7 @@ pub fn run(mut args: Args) -> CommandResult {
     let (mut files, mut errors) = (Vec::new(), Vec::new());
     for path in &args.paths {
         if path.is_dir() {
-            collect(path, args.recursive, &mut files, &mut errors);
+            collect_hcl_files(path, args.recursive, &mut files, &mut errors);
         } else {
             files.push(path.clone());
         }
@@ -53,11 +53,15 @@ pub fn run(mut args: Args) -> CommandResult {
 }
 
 /// Adds the HCL files of a directory. Hidden entries are skipped, and links to directories are not followed.
-fn collect(directory: &Path, recursive: bool, files: &mut Vec<PathBuf>, errors: &mut Vec<String>) {
+fn collect_hcl_files(directory: &Path, recursive: bool, files: &mut Vec<PathBuf>, errors: &mut Vec<String>) {
     let mut entries = match directory.read_dir().and_then(Iterator::collect::<io::Result<Vec<_>>>) {
         Ok(entries) => entries,
         Err(error) => {
-            return errors.push(format!("Error reading {}: {}", display_path(directory), input::reason(&error)));
+            return errors.push(format!(
+                "Error reading {}: {}",
+                display_path(directory),
+                input::format_io_error(&error)
+            ));
         }
     };
     entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
@@ -65,7 +69,7 @@ fn collect(directory: &Path, recursive: bool, files: &mut Vec<PathBuf>, errors: 
     for entry in entries {
         let path = entry.path();
         if recursive && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect(&path, recursive, files, errors);
+            collect_hcl_files(&path, recursive, files, errors);
         } else if path.extension().is_some_and(|extension| extension == "hcl" || extension == "nomad") && path.is_file()
         {
             files.push(path);
@@ -82,14 +86,15 @@ fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
     let is_stdin = path.as_os_str() == "-";
     let name = if is_stdin { "<stdin>".to_owned() } else { display_path(path) };
     let text =
-        input::text(path, nomadd_jobspec::SIZE_LIMIT).map_err(|error| format!("Error reading {name}: {error}"))?;
+        input::read_text(path, nomadd_jobspec::SIZE_LIMIT).map_err(|error| format!("Error reading {name}: {error}"))?;
     if text.trim_start().starts_with('{') {
         return Err(format!("Error formatting {name}: this is JSON, and only HCL is formatted"));
     }
     let formatted = nomadd_hcl::format(&name, &text).map_err(|error| error.to_string())?;
     let differs = formatted != text;
     if differs && args.write && !args.check && !is_stdin {
-        replace(path, &formatted).map_err(|error| format!("Error writing {name}: {}", input::reason(&error)))?;
+        replace_file(path, &formatted)
+            .map_err(|error| format!("Error writing {name}: {}", input::format_io_error(&error)))?;
     }
     if differs && args.list && !is_stdin {
         println!("{name}");
@@ -101,7 +106,7 @@ fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
 }
 
 /// Replaces a file by rename, so that a full disk leaves it intact. Links, mode and owner are preserved.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let path = path.canonicalize()?;
     // Opening it for writing first makes a read-only file fail.
     let mut original = OpenOptions::new().write(true).open(&path)?;

@@ -13,7 +13,7 @@ pub mod names;
 pub mod periodic;
 pub mod plan;
 pub mod promote;
-pub mod read;
+pub mod requests;
 pub mod resolve;
 pub mod restart;
 pub mod revert;

@@ -38,6 +38,6 @@ impl Kv {
 }
 
 /// Strips the leading slash that users often type. Keys have none.
-fn key(typed: &str) -> &str {
-    typed.strip_prefix('/').unwrap_or(typed)
+fn normalize_key(input: &str) -> &str {
+    input.strip_prefix('/').unwrap_or(input)
 }

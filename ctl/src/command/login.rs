@@ -10,9 +10,9 @@ use nomadd_model::{
 };
 
 use super::acl::token;
-use super::job::read;
+use super::job::requests;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, program};
+use crate::failure::{CommandResult, Failure, program_name};
 use crate::output::Output;
 use crate::text::printable;
 use crate::{browser, input};
@@ -38,12 +38,12 @@ pub async fn run(args: Args, mut context: Context) -> CommandResult {
     // Users often log in because their token has expired, and sending it would fail the request.
     context.client.token.clear();
     let request = Request::get("/v1/acl/auth-methods");
-    let methods: Option<Vec<AclAuthMethod>> = read::get(&context, request, "listing ACL auth methods").await?;
+    let methods: Option<Vec<AclAuthMethod>> = requests::call(&context, request, "listing ACL auth methods").await?;
     let methods = methods.unwrap_or_default();
-    let method = select(&methods, args.method.as_deref())?;
+    let method = select_method(&methods, args.method.as_deref())?;
     let token = match (method.kind == "OIDC", &args.login_token) {
-        (true, None) => oidc(method, &args.oidc_callback_addr, &context).await?,
-        (false, Some(argument)) => jwt(method, argument, &context).await?,
+        (true, None) => login_with_oidc(method, &args.oidc_callback_addr, &context).await?,
+        (false, Some(argument)) => login_with_jwt(method, argument, &context).await?,
         (true, Some(_)) => {
             return Err(Failure::new(format!(
                 "Auth method {:?} is of type OIDC and takes no -login-token",
@@ -52,13 +52,13 @@ pub async fn run(args: Args, mut context: Context) -> CommandResult {
         }
         (false, None) => return Err(Failure::usage("A JWT auth method needs -login-token", "login")),
     };
-    if !args.output.is_raw() {
+    if !args.output.is_machine_readable() {
         println!("Successfully logged in via {} and {}\n", method.kind, method.name);
     }
-    token::show(&token, &args.output)
+    token::print_token(&token, &args.output)
 }
 
-fn select<'a>(methods: &'a [AclAuthMethod], name: Option<&str>) -> Result<&'a AclAuthMethod, Failure> {
+fn select_method<'a>(methods: &'a [AclAuthMethod], name: Option<&str>) -> Result<&'a AclAuthMethod, Failure> {
     methods.iter().find(|method| name.map_or(method.default, |name| method.name == name)).ok_or_else(|| {
         let problem = match name {
             Some(name) => format!("Auth method {name:?} not found"),
@@ -67,33 +67,36 @@ fn select<'a>(methods: &'a [AclAuthMethod], name: Option<&str>) -> Result<&'a Ac
         match methods.iter().map(|method| &*method.name).collect::<Vec<_>>().join(", ") {
             names if names.is_empty() => Failure::new(format!(
                 "The cluster has no auth methods: '{} acl auth-method create' adds one",
-                program()
+                program_name()
             )),
             names => Failure::new(format!("{problem}. The cluster has: {}", printable(&names))),
         }
     })
 }
 
-async fn jwt(method: &AclAuthMethod, argument: &str, context: &Context) -> Result<AclToken, Failure> {
-    let jwt = match input::path_of(argument) {
-        Some(path) => input::secret(path).map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?,
+async fn login_with_jwt(method: &AclAuthMethod, argument: &str, context: &Context) -> Result<AclToken, Failure> {
+    let jwt = match input::path_from_argument(argument) {
+        Some(path) => {
+            input::read_secret(path).map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?
+        }
         None => argument.trim().to_owned(),
     };
     let body = AclLoginRequest { auth_method_name: method.name.clone(), login_token: Redacted(jwt) };
-    read::send(context, Request::put("/v1/acl/login"), &body, "performing login").await
+    requests::call_with_body(context, Request::put("/v1/acl/login"), &body, "performing login").await
 }
 
-async fn oidc(method: &AclAuthMethod, address: &str, context: &Context) -> Result<AclToken, Failure> {
+async fn login_with_oidc(method: &AclAuthMethod, address: &str, context: &Context) -> Result<AclToken, Failure> {
     let listener = callback::Listener::bind(address).await?;
     let mut random = [0; 24];
     getrandom::fill(&mut random).map_err(|error| Failure::new(format!("Error generating a nonce: {error}")))?;
-    let start = OidcAuthUrlRequest {
+    let auth_url_request = OidcAuthUrlRequest {
         auth_method_name: method.name.clone(),
         client_nonce: Redacted(BASE64_URL_SAFE_NO_PAD.encode(random)),
         redirect_uri: format!("http://{address}{}", callback::PATH),
     };
     let OidcAuthUrlResponse { auth_url } =
-        read::send(context, Request::put("/v1/acl/oidc/auth-url"), &start, "performing login").await?;
+        requests::call_with_body(context, Request::put("/v1/acl/oidc/auth-url"), &auth_url_request, "performing login")
+            .await?;
     eprintln!("Complete the login in your browser. If none opens, go to:\n\n    {}\n", printable(&auth_url));
     let state = callback::parameters(&auth_url).remove("state").unwrap_or_default();
     tokio::spawn(async move {
@@ -101,14 +104,15 @@ async fn oidc(method: &AclAuthMethod, address: &str, context: &Context) -> Resul
             eprintln!("No browser was opened: {error}");
         }
     });
-    let mut redirect = listener.wait(&state).await?;
-    let mut take = |name: &str| redirect.parameters.remove(name).unwrap_or_default();
-    let (code, iss, error, description) = (take("code"), take("iss"), take("error"), take("error_description"));
+    let mut redirect = listener.wait_for_redirect(&state).await?;
+    let mut take_parameter = |name: &str| redirect.parameters.remove(name).unwrap_or_default();
+    let (code, iss, error, description) =
+        (take_parameter("code"), take_parameter("iss"), take_parameter("error"), take_parameter("error_description"));
     let result = if error.is_empty() {
-        let OidcAuthUrlRequest { auth_method_name, client_nonce, redirect_uri } = start;
+        let OidcAuthUrlRequest { auth_method_name, client_nonce, redirect_uri } = auth_url_request;
         let body =
             OidcCompleteAuthRequest { auth_method_name, client_nonce, code: Redacted(code), iss, redirect_uri, state };
-        read::send(context, Request::put("/v1/acl/oidc/complete-auth"), &body, "performing login").await
+        requests::call_with_body(context, Request::put("/v1/acl/oidc/complete-auth"), &body, "performing login").await
     } else {
         let reason = printable(format!("{error} {description}").trim());
         Err(Failure::new(format!("Error performing login: the provider refused it: {reason}")))

@@ -13,7 +13,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> CommandResult {
-    clap_mangen::generate_to(crate::cli::tree(), &args.directory)
+    clap_mangen::generate_to(crate::cli::command_tree(), &args.directory)
         .map_err(|error| Failure::new(format!("Error writing man pages to {}: {error}", args.directory.display())))?;
     Ok(0)
 }

@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::Host;
 
-use super::job::read;
+use super::job::requests;
 use crate::context::Context;
 use crate::failure::CommandResult;
 use crate::output::Output;
@@ -28,7 +28,8 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let hosts: Option<Vec<Host>> = read::get(&context, Request::get("/v1/agent/hosts"), "querying members").await?;
+    let hosts: Option<Vec<Host>> =
+        requests::call(&context, Request::get("/v1/agent/hosts"), "querying members").await?;
     let mut hosts = hosts.unwrap_or_default();
     hosts.retain(|host| args.role.as_ref().is_none_or(|role| host.role.split('+').any(|host_role| host_role == role)));
     hosts.retain(|host| args.status.as_ref().is_none_or(|status| host.status == *status));
@@ -38,11 +39,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let mut table = Table::new(&["Name", "Address", "Role", "Status", "Datacenter", "Version", "ID"]);
     for Host { id, name, address, role, status, datacenter, version } in &hosts {
-        table.row(
-            [name, address, role, status, datacenter, version, &IdLength::of(args.verbose).id(id)]
+        table.add_row(
+            [name, address, role, status, datacenter, version, &IdLength::from_verbose(args.verbose).format(id)]
                 .map(|cell| or_none(cell)),
         );
     }
-    println!("{}", if table.is_empty() { "No members found".to_owned() } else { table.text() });
+    println!("{}", if table.is_empty() { "No members found".to_owned() } else { table.render() });
     Ok(0)
 }

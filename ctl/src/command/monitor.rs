@@ -5,7 +5,7 @@ use nomadd_api::Request;
 use super::alloc::stream::{self, Destination};
 use super::find;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::text::IdLength;
 
 /// Arguments of `monitor`.
@@ -27,7 +27,8 @@ pub struct Args {
 
 /// Prints the log until Ctrl-C.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let failed = |error: nomadd_api::ApiError| Failure::new(format!("error starting monitor: {}", chain(&error)));
+    let to_failure =
+        |error: nomadd_api::ApiError| Failure::new(format!("error starting monitor: {}", format_error_chain(&error)));
     let node = match &args.node_id {
         None => String::new(),
         Some(prefix) => {
@@ -41,9 +42,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("server_id", &args.server_id)
         .query("log_json", if args.json { "true" } else { "" });
     let follow = async {
-        let mut frames = context.client.frames(request).await.map_err(failed)?;
-        while let Some(frame) = frames.next().await.map_err(failed)? {
-            stream::put(Destination::Stdout, &frame.data.0)?;
+        let mut frames = context.client.frames(request).await.map_err(to_failure)?;
+        while let Some(frame) = frames.next().await.map_err(to_failure)? {
+            stream::write_output(Destination::Stdout, &frame.data.0)?;
         }
         Ok(0)
     };

@@ -3,8 +3,8 @@
 use nomadd_api::ListOptions;
 
 use crate::context::Context;
-use crate::failure::program;
-use crate::text::shell_word;
+use crate::failure::program_name;
+use crate::text::shell_quote;
 
 /// The pagination flags.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -26,24 +26,30 @@ impl Page {
 
 /// Prints the command for the next page to standard output, as Nomad does, if there is one. `flags` are those that
 /// selected the list; empty ones are left out.
-pub fn print_next(command: &str, flags: &[(&str, &str)], per_page: Option<u64>, token: &str, context: &Context) {
+pub fn print_next_page_command(
+    command: &str,
+    flags: &[(&str, &str)],
+    per_page: Option<u64>,
+    token: &str,
+    context: &Context,
+) {
     if token.is_empty() {
         return;
     }
     let per_page = per_page.map(|count| count.to_string()).unwrap_or_default();
     let common = [("namespace", context.client.namespace.as_str()), ("per-page", &per_page), ("page-token", token)];
-    let set = flags.iter().chain(&common).filter(|(_, value)| !value.is_empty());
-    let flags: String = set.map(|(name, value)| format!(" -{name} {}", shell_word(value))).collect();
-    println!("\nResults have been paginated. To get the next page run:\n\n{} {command}{flags}", program());
+    let non_empty = flags.iter().chain(&common).filter(|(_, value)| !value.is_empty());
+    let flags: String = non_empty.map(|(name, value)| format!(" -{name} {}", shell_quote(value))).collect();
+    println!("\nResults have been paginated. To get the next page run:\n\n{} {command}{flags}", program_name());
 }
 
 /// Prints to standard error how to get the next page, if there is one.
-pub fn announce_next(command: &str, token: &str) {
+pub fn print_next_page_hint(command: &str, token: &str) {
     if !token.is_empty() {
         eprintln!(
             "\nResults have been paginated. To get the next page, run '{} {command}' again with -page-token {}",
-            program(),
-            shell_word(token)
+            program_name(),
+            shell_quote(token)
         );
     }
 }

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::show::allocations;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength, or_none};
 
 /// The `plugin` subcommands.
@@ -47,54 +47,54 @@ impl Plugin {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn status_of(id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     status(Args { id: vec![id.to_owned()], verbose, output, ..Args::default() }, context).await
 }
 
 /// Resolves a plugin ID or prefix.
 pub async fn resolve(prefix: &str, context: &Context) -> Result<CSIPluginListStub, Failure> {
-    let mut found = context.client.csi_plugins().await.map_err(failed)?;
+    let mut found = context.client.csi_plugins().await.map_err(to_failure)?;
     found.retain(|plugin| plugin.id.starts_with(prefix));
     find::exact_or_only(
         found,
         |plugin| plugin.id == prefix,
         || format!("No plugins(s) with prefix or ID {prefix:?} found"),
-        |many| format!("Prefix matched multiple plugins\n\n{}", table(many)),
+        |matches| format!("Prefix matched multiple plugins\n\n{}", format_table(matches)),
     )
 }
 
-fn failed(error: ApiError) -> Failure {
+fn to_failure(error: ApiError) -> Failure {
     Failure::request("querying CSI plugins", &error)
 }
 
 async fn status(args: Args, context: &Context) -> CommandResult {
-    let Some(prefix) = arguments::optional(&args.id, "<plugin>", "plugin status")? else {
-        let plugins = context.client.csi_plugins().await.map_err(failed)?;
+    let Some(prefix) = arguments::at_most_one(&args.id, "<plugin>", "plugin status")? else {
+        let plugins = context.client.csi_plugins().await.map_err(to_failure)?;
         if !args.output.print(&plugins)? {
             println!("{}", context.bold("Container Storage Interface"));
-            if plugins.is_empty() { eprintln!("No CSI plugins") } else { println!("{}", table(&plugins)) }
+            if plugins.is_empty() { eprintln!("No CSI plugins") } else { println!("{}", format_table(&plugins)) }
         }
         return Ok(0);
     };
-    let plugin = context.client.csi_plugin(&resolve(prefix, context).await?.id).await.map_err(failed)?;
+    let plugin = context.client.csi_plugin(&resolve(prefix, context).await?.id).await.map_err(to_failure)?;
     if !args.output.print(&plugin)? {
-        println!("{}", details(&plugin, &args, context));
+        println!("{}", format_details(&plugin, &args, context));
     }
     Ok(0)
 }
 
-fn table(plugins: &[CSIPluginListStub]) -> String {
+fn format_table(plugins: &[CSIPluginListStub]) -> String {
     let mut table = Table::new(&["ID", "Provider", "Controllers Healthy/Expected", "Nodes Healthy/Expected"]);
     for plugin in plugins {
         let controllers = format!("{}/{}", plugin.controllers_healthy, plugin.controllers_expected);
         let nodes = format!("{}/{}", plugin.nodes_healthy, plugin.nodes_expected);
-        table.row([&plugin.id, or_none(&plugin.provider), &controllers, &nodes]);
+        table.add_row([&plugin.id, or_none(&plugin.provider), &controllers, &nodes]);
     }
-    table.text()
+    table.render()
 }
 
-fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
-    let head = Block::new()
+fn format_details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
+    let head = KeyValueBlock::new()
         .with("ID", &plugin.id)
         .with("Provider", &plugin.provider)
         .with("Version", &plugin.version)
@@ -102,7 +102,7 @@ fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
         .with("Controllers Expected", plugin.controllers_expected)
         .with("Nodes Healthy", plugin.nodes_healthy)
         .with("Nodes Expected", plugin.nodes_expected);
-    let mut parts = vec![head.text()];
+    let mut parts = vec![head.render()];
     if args.short {
         return parts.concat();
     }
@@ -110,27 +110,31 @@ fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
     let mut unhealthy = Table::new(&["Node ID", "Type", "Description"]);
     for (kind, instances) in [("controller", &plugin.controllers), ("node", &plugin.nodes)] {
         for (node_id, info) in instances.iter().filter(|(_, info)| !info.healthy) {
-            unhealthy.row([&IdLength::of(args.verbose).id(node_id), kind, or_none(&info.health_description)]);
+            unhealthy.add_row([
+                &IdLength::from_verbose(args.verbose).format(node_id),
+                kind,
+                or_none(&info.health_description),
+            ]);
         }
     }
     if !unhealthy.is_empty() {
-        section("Unhealthy Instances", unhealthy.text());
+        section("Unhealthy Instances", unhealthy.render());
     }
     if args.verbose {
         if let Some(info) = plugin.controllers.values().find_map(|info| info.controller_info.as_ref()) {
-            section("Controller Capabilities", capabilities(&json!(info)));
+            section("Controller Capabilities", format_capabilities(&json!(info)));
         }
         if let Some(info) = plugin.nodes.values().find_map(|info| info.node_info.as_ref()) {
-            section("Node Capabilities", capabilities(&json!(info)));
+            section("Node Capabilities", format_capabilities(&json!(info)));
         }
     }
-    section("Allocations", allocations::table_or_none(&plugin.allocations, args.verbose, text::now()));
+    section("Allocations", allocations::sorted_table(&plugin.allocations, args.verbose, text::now()));
     parts.join("\n\n")
 }
 
 /// Lists the names of the fields that are true, one per line.
-fn capabilities(info: &serde_json::Value) -> String {
-    let set = info.as_object().into_iter().flatten().filter(|(_, value)| value.as_bool() == Some(true));
-    let names: Vec<String> = set.map(|(name, _)| format!("  {}", name.trim_start_matches("Supports"))).collect();
+fn format_capabilities(info: &serde_json::Value) -> String {
+    let enabled = info.as_object().into_iter().flatten().filter(|(_, value)| value.as_bool() == Some(true));
+    let names: Vec<String> = enabled.map(|(name, _)| format!("  {}", name.trim_start_matches("Supports"))).collect();
     or_none(&names.join("\n")).to_owned()
 }

@@ -11,7 +11,7 @@ use super::find;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::IdLength;
 
 /// The `scaling` command group.
@@ -70,79 +70,79 @@ impl Scaling {
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("listing scaling policies", &error);
+    let to_failure = |error: ApiError| Failure::request("listing scaling policies", &error);
     let request = Request::get("/v1/scaling/policies").query("job", &args.job).query("type", &args.kind);
-    let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
+    let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);
     }
     let found: Option<Vec<ScalingPolicyListStub>> =
-        serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&found.unwrap_or_default(), IdLength::of(args.verbose)));
+        serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", format_table(&found.unwrap_or_default(), IdLength::from_verbose(args.verbose)));
     Ok(0)
 }
 
 async fn info(args: Info, context: &Context) -> CommandResult {
     let prefix = match args.policy.as_slice() {
         [prefix] => prefix,
-        [] if args.output.is_raw() => {
+        [] if args.output.is_machine_readable() => {
             let (job, kind) = (String::new(), String::new());
             return list(List { job, kind, verbose: args.verbose, output: args.output }, context).await;
         }
         _ => {
-            let text = "This command takes one of the following argument conditions:\n * A single <policy_id>\n * No arguments, with output format specified";
-            return Err(Failure::usage(text, "scaling policy info"));
+            let message = "This command takes one of the following argument conditions:\n * A single <policy_id>\n * No arguments, with output format specified";
+            return Err(Failure::usage(message, "scaling policy info"));
         }
     };
-    let length = IdLength::of(args.verbose);
-    let found = find::scaling_policy(context, prefix, length).await?;
-    let failed = |error: ApiError| Failure::request("querying scaling policy", &error);
+    let id_length = IdLength::from_verbose(args.verbose);
+    let found = find::scaling_policy(context, prefix, id_length).await?;
+    let to_failure = |error: ApiError| Failure::request("querying scaling policy", &error);
     let request = Request::get(format!("/v1/scaling/policy/{}", found.id));
-    let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
-    if let Some(text) = args.output.render(&value)? {
-        print!("{text}");
+    let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
+    if let Some(message) = args.output.render(&value)? {
+        print!("{message}");
         return Ok(0);
     }
-    let policy: ScalingPolicy = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", text(&policy, length)?);
+    let policy: ScalingPolicy = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", format_policy(&policy, id_length)?);
     Ok(0)
 }
 
-fn text(policy: &ScalingPolicy, length: IdLength) -> Result<String, Failure> {
-    let block = Block::new()
-        .with("ID", length.id(policy.id))
+fn format_policy(policy: &ScalingPolicy, id_length: IdLength) -> Result<String, Failure> {
+    let block = KeyValueBlock::new()
+        .with("ID", id_length.format(policy.id))
         .with("Enabled", policy.enabled)
-        .with("Target", target(&policy.target))
+        .with("Target", format_target(&policy.target))
         .with("Min", policy.min)
         .with("Max", policy.max);
     let rules = match policy.policy.is_empty() {
         true => None,
         false => Output { json: true, ..Output::default() }.render(&Value::Object(policy.policy.clone()))?,
     };
-    Ok(format!("{}\n\nPolicy:\n{}", block.text(), rules.as_deref().unwrap_or("<empty>").trim_end()))
+    Ok(format!("{}\n\nPolicy:\n{}", block.render(), rules.as_deref().unwrap_or("<empty>").trim_end()))
 }
 
 /// Formats policies as a table, sorted by target.
-pub fn table(policies: &[ScalingPolicyListStub], length: IdLength) -> String {
+pub fn format_table(policies: &[ScalingPolicyListStub], id_length: IdLength) -> String {
     if policies.is_empty() {
         return "No policies found".to_owned();
     }
-    let mut rows: Vec<_> = policies.iter().map(|policy| (target(&policy.target), policy)).collect();
-    rows.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let mut rows: Vec<_> = policies.iter().map(|policy| (format_target(&policy.target), policy)).collect();
+    rows.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut table = Table::new(&["ID", "Enabled", "Type", "Target"]);
     for (target, policy) in rows {
-        table.row([length.id(policy.id), policy.enabled.to_string(), policy.kind.clone(), target]);
+        table.add_row([id_length.format(policy.id), policy.enabled.to_string(), policy.kind.clone(), target]);
     }
-    table.text()
+    table.render()
 }
 
 /// Formats a target as `Namespace:default,Job:web,Group:api`, followed by any other keys.
-fn target(target: &BTreeMap<String, String>) -> String {
-    const FIRST: [&str; 3] = ["Namespace", "Job", "Group"];
-    let first = FIRST.iter().filter_map(|name| target.get_key_value(*name));
-    let rest = target.iter().filter(|(name, _)| !FIRST.contains(&name.as_str()));
-    first.chain(rest).map(|(name, value)| format!("{name}:{value}")).collect::<Vec<_>>().join(",")
+fn format_target(target: &BTreeMap<String, String>) -> String {
+    const LEADING_KEYS: [&str; 3] = ["Namespace", "Job", "Group"];
+    let leading = LEADING_KEYS.iter().filter_map(|name| target.get_key_value(*name));
+    let rest = target.iter().filter(|(name, _)| !LEADING_KEYS.contains(&name.as_str()));
+    leading.chain(rest).map(|(name, value)| format!("{name}:{value}")).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -163,8 +163,8 @@ mod tests {
 ID        Enabled  Type        Target
 aaaaaaaa  true     horizontal  Namespace:default,Job:api,Group:g
 cffa1cd8  true     horizontal  Namespace:default,Job:web,Group:g";
-        assert_eq!(table(&[policy("cffa1cd8", "web"), policy("aaaaaaaa", "api")], IdLength::Short), expected);
-        assert_eq!(table(&[], IdLength::Short), "No policies found");
+        assert_eq!(format_table(&[policy("cffa1cd8", "web"), policy("aaaaaaaa", "api")], IdLength::Short), expected);
+        assert_eq!(format_table(&[], IdLength::Short), "No policies found");
     }
 
     #[test]
@@ -185,6 +185,6 @@ Policy:
 {
     \"cooldown\": \"1m\"
 }";
-        assert_eq!(text(&policy, IdLength::Short).unwrap(), expected);
+        assert_eq!(format_policy(&policy, IdLength::Short).unwrap(), expected);
     }
 }

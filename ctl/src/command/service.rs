@@ -24,7 +24,7 @@ pub enum Service {
 pub struct Delete {
     /// The service's name and the instance's ID
     #[arg(value_name = "NAME ID")]
-    words: Vec<String>,
+    positionals: Vec<String>,
 }
 
 impl Service {
@@ -39,14 +39,14 @@ impl Service {
 }
 
 async fn delete(args: Delete, context: &Context) -> CommandResult {
-    let [name, id] = args.words.as_slice() else {
+    let [name, id] = args.positionals.as_slice() else {
         return Err(Failure::usage(
             "This command takes two arguments: <service_name> and <service_id>",
             "service delete",
         ));
     };
-    let deleted = context.client.delete_service(name, id).await;
-    deleted.map_err(|error| Failure::request("deleting service registration", &error))?;
+    let result = context.client.delete_service(name, id).await;
+    result.map_err(|error| Failure::request("deleting service registration", &error))?;
     println!("Successfully deleted service registration");
     Ok(0)
 }

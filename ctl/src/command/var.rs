@@ -59,18 +59,20 @@ fn checked_path<'a>(path: &'a str, context: &Context) -> Result<&'a str, Failure
 }
 
 /// Explains a check-and-set conflict. `override_with` names the command's alternative to passing the current index.
-fn conflict(check_index: Option<u64>, current: &VariableMetadata, override_with: &str) -> Failure {
+fn conflict_failure(check_index: Option<u64>, current: &VariableMetadata, override_with: &str) -> Failure {
     let index = current.modify_index;
     let text = match check_index {
-        Some(given) if index != 0 && index != given => format!(
-            "Your provided check-index ({given}) does not match the server-side index ({index}).\n    \
+        Some(provided_index) if index != 0 && index != provided_index => format!(
+            "Your provided check-index ({provided_index}) does not match the server-side index ({index}).\n    \
              The server-side item was last updated on {}. If you are sure\n    \
              you want to perform this operation, add the {override_with}-check-index={index} flag\n    \
              before the positional arguments.",
-            text::local(Time(current.modify_time))
+            text::local_time(Time(current.modify_time))
         ),
-        Some(given) if index == 0 && given != 0 => {
-            format!("Your provided check-index ({given}) does not match: the variable does not exist, or it is locked.")
+        Some(provided_index) if index == 0 && provided_index != 0 => {
+            format!(
+                "Your provided check-index ({provided_index}) does not match: the variable does not exist, or it is locked."
+            )
         }
         _ => return Failure::new("The variable is locked; it can be changed when its holder has released the lock."),
     };

@@ -67,7 +67,7 @@ impl Volume {
 }
 
 /// Parses the values of a repeated flag of the form `KEY=VALUE`. Errors do not quote them, since they may be secrets.
-fn key_values(flag: &str, pairs: &[String]) -> Result<SecretMap, Failure> {
+fn parse_key_values(flag: &str, pairs: &[String]) -> Result<SecretMap, Failure> {
     let parsed = pairs.iter().map(|pair| match pair.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(Failure::new(format!("Each -{flag} must be in the format KEY=VALUE"))),
@@ -80,5 +80,5 @@ fn header_secrets(pairs: &[String]) -> Result<SecretMap, Failure> {
     if pairs.iter().any(|pair| pair.contains(|c: char| c == ',' || c.is_control())) {
         return Err(Failure::new("A -secret of this command cannot contain a comma or a control character"));
     }
-    key_values("secret", pairs)
+    parse_key_values("secret", pairs)
 }

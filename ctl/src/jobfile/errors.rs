@@ -4,7 +4,7 @@
 //! messages.
 
 use nomadd_api::ApiError;
-use nomadd_jobspec::{Fault, Source, locate};
+use nomadd_jobspec::{Source, TaskError, locate};
 
 use super::JobFile;
 use crate::failure::Failure;
@@ -21,32 +21,33 @@ impl JobFile {
     pub fn locations(&self, errors: &str) -> String {
         let (Some(name), Some(submission)) = (&self.name, &self.submission) else { return String::new() };
         let groups = self.job.task_groups.as_deref().unwrap_or_default();
-        let faults = faults(errors, |name| groups.iter().any(|group| group.name.as_deref() == Some(name)));
-        let located = locate(Source { name, text: &submission.source }, &faults);
+        let task_errors =
+            parse_task_errors(errors, |name| groups.iter().any(|group| group.name.as_deref() == Some(name)));
+        let located = locate(Source { name, text: &submission.source }, &task_errors);
         located.0.iter().map(|fault| format!("\n{fault}")).collect()
     }
 }
 
 /// Extracts the errors about task drivers and their configuration. Headings are not indented, and that of a group's
 /// network looks like that of a group, so `is_group` tells them apart.
-fn faults<'a>(errors: &'a str, is_group: impl Fn(&str) -> bool) -> Vec<Fault<'a>> {
+fn parse_task_errors<'a>(errors: &'a str, is_group: impl Fn(&str) -> bool) -> Vec<TaskError<'a>> {
     let (mut group, mut task) = ("", "");
-    let mut faults = Vec::new();
-    for text in errors.lines().map(|line| line.trim_start_matches("\t* ")) {
-        let heading = text.split_once(" validation failed: ").map_or("", |(heading, _)| heading);
+    let mut task_errors = Vec::new();
+    for message in errors.lines().map(|line| line.trim_start_matches("\t* ")) {
+        let heading = message.split_once(" validation failed: ").map_or("", |(heading, _)| heading);
         if let Some(name) = heading.strip_prefix("Task group ") {
             group = if is_group(name) { name } else { group };
         } else if let Some(name) = heading.strip_prefix("Task ") {
             task = name;
-        } else if let Some(path) = path(text) {
-            faults.push(Fault { group, task, path, text });
+        } else if let Some(path) = key_path(message) {
+            task_errors.push(TaskError { group, task, path, message });
         }
     }
-    faults
+    task_errors
 }
 
 /// Returns the key path, relative to the task, that a driver's error refers to.
-fn path(text: &str) -> Option<Vec<&str>> {
+fn key_path(text: &str) -> Option<Vec<&str>> {
     if text.starts_with("driver \"") {
         return Some(vec!["driver"]);
     }
@@ -67,9 +68,9 @@ mod tests {
             \t* minimum CPU value is 1; got 0\n\n\n\n\n\
             \t* Task group b validation failed: 1 error occurred:\n\t* Task u validation failed: 1 error occurred:\n\
             \t* driver \"dokcer\" is not known; did you mean \"docker\"?\n\n\n\n\n\n";
-        let found = faults(errors, |name| ["a", "b"].contains(&name));
+        let found = parse_task_errors(errors, |name| ["a", "b"].contains(&name));
         let locations: Vec<_> = found.iter().map(|fault| (fault.group, fault.task, fault.path.join("."))).collect();
         assert_eq!(locations, [("a", "t", "config.mount.syze".to_owned()), ("b", "u", "driver".to_owned())]);
-        assert_eq!(found[1].text, "driver \"dokcer\" is not known; did you mean \"docker\"?");
+        assert_eq!(found[1].message, "driver \"dokcer\" is not known; did you mean \"docker\"?");
     }
 }

@@ -20,13 +20,14 @@ impl LocalFiles {
 
 impl Files for LocalFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
-        nomadd_fs::read_bytes(self.0.join(path), nomadd_jobspec::VALUE_LIMIT).map_err(|error| failed(error.into()))
+        nomadd_fs::read_bytes(self.0.join(path), nomadd_jobspec::VALUE_LIMIT)
+            .map_err(|error| to_file_error(error.into()))
     }
     fn exists(&self, path: &str) -> Result<bool, FileError> {
         match std::fs::metadata(self.0.join(path)) {
             Ok(metadata) => Ok(metadata.is_file()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(to_file_error(error)),
         }
     }
     fn list(&self, directory: &str) -> Result<Vec<String>, FileError> {
@@ -37,8 +38,8 @@ impl Files for LocalFiles {
             // Unreadable directories are skipped, as in Nomad: a service's data may be next to its job file.
             let Ok(entries) = std::fs::read_dir(&directory) else { continue };
             for entry in entries {
-                let entry = entry.map_err(failed)?;
-                let kind = entry.file_type().map_err(failed)?;
+                let entry = entry.map_err(to_file_error)?;
+                let kind = entry.file_type().map_err(to_file_error)?;
                 if kind.is_dir() {
                     directories.push(entry.path());
                 } else if entry.path().is_file() {
@@ -53,18 +54,18 @@ impl Files for LocalFiles {
         files.sort();
         Ok(files)
     }
-    fn home(&self) -> Option<String> {
+    fn home_dir(&self) -> Option<String> {
         std::env::var("HOME").ok()
     }
-    fn current(&self) -> String {
+    fn current_dir(&self) -> String {
         self.0.to_string_lossy().into_owned()
     }
 }
 
-fn failed(error: std::io::Error) -> FileError {
+fn to_file_error(error: std::io::Error) -> FileError {
     match error.kind() {
         std::io::ErrorKind::NotFound => FileError::NotFound,
-        _ => FileError::Failed(crate::input::reason(&error)),
+        _ => FileError::Failed(crate::input::format_io_error(&error)),
     }
 }
 

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use nomadd_api::{Address, Client, Request};
 use nomadd_jobspec::SIZE_LIMIT;
 
-use crate::failure::chain;
+use crate::failure::format_error_chain;
 
 /// The timeout for the whole download, including redirects.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,8 +18,8 @@ const MAX_REDIRECTS: usize = 5;
 
 /// Whether a path is a URL, that is, starts with any scheme. A `://` later in the text does not count.
 pub fn is_url(path: &str) -> bool {
-    let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b"+-.".contains(&letter);
-    path.split_once("://").is_some_and(|(scheme, _)| !scheme.is_empty() && scheme.bytes().all(is_letter))
+    let is_scheme_char = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
+    path.split_once("://").is_some_and(|(scheme, _)| !scheme.is_empty() && scheme.bytes().all(is_scheme_char))
 }
 
 /// Removes the user and the query from a URL, because they may contain a password or token.
@@ -44,7 +44,7 @@ async fn fetch_with_redirects(mut address: String) -> Result<String, String> {
         let mut client = Client::new(origin);
         client.basic = user;
         let request = Request::get(&path).header("User-Agent", concat!("nomadctl/", env!("CARGO_PKG_VERSION")));
-        let response = client.send_any(request).await.map_err(|error| chain(&error))?;
+        let response = client.send_unchecked(request).await.map_err(|error| format_error_chain(&error))?;
         let status = response.status();
         let location = response.headers().get("Location").and_then(|value| value.to_str().ok());
         if let Some(location) = location.filter(|_| status.is_redirection()) {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_and_a_token_are_not_shown() {
+    fn redact_url_removes_credentials_and_query() {
         assert_eq!(redact_url("https://ann:secret@a:1/b@c?token=secret"), "https://a:1/b@c");
         assert_eq!(redact_url("https://a?token=secret/secret"), "https://a");
         assert_eq!(redact_url("web.nomad.hcl"), "web.nomad.hcl");

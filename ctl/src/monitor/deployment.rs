@@ -9,13 +9,13 @@ use nomadd_model::{AllocationListStub, Deployment, DeploymentStatus};
 
 use super::retry;
 use crate::context::Context;
-use crate::failure::{Failure, command};
+use crate::failure::{Failure, suggested_command};
 use crate::show::{allocations, deployment};
 use crate::text::{self, IdLength};
 
 const SPINNER_FRAMES: &[char] = &['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
 /// The interval between spinner frames.
-const FRAME_TIME: Duration = Duration::from_millis(100);
+const FRAME_INTERVAL: Duration = Duration::from_millis(100);
 /// The time to wait for the servers to start a rollback.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time to wait if the failed deployment announces a rollback.
@@ -23,43 +23,48 @@ const ANNOUNCED_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rollout {
+pub struct DeploymentOutcome {
     /// The final status of the deployment itself.
     pub status: DeploymentStatus,
     /// The status of the last deployment that rolled it back, if one did.
-    pub rollback: Option<DeploymentStatus>,
+    pub find_rollback: Option<DeploymentStatus>,
 }
 
 /// Monitors a deployment until it finishes, and then its rollback if there is one. `indent` is printed on the line
 /// before each block.
-pub async fn deployment(context: &Context, id: &str, length: IdLength, indent: &str) -> Result<Rollout, Failure> {
+pub async fn follow_deployment(
+    context: &Context,
+    id: &str,
+    length: IdLength,
+    indent: &str,
+) -> Result<DeploymentOutcome, Failure> {
     let mut id = id.to_owned();
-    let mut previous: Option<Rollout> = None;
+    let mut previous: Option<DeploymentOutcome> = None;
     loop {
         let last = watch_one(context, &id, length, indent).await?;
-        let rollout = match previous {
-            None => Rollout { status: last.status, rollback: None },
-            Some(rollout) => Rollout { rollback: Some(last.status), ..rollout },
+        let outcome = match previous {
+            None => DeploymentOutcome { status: last.status, find_rollback: None },
+            Some(outcome) => DeploymentOutcome { find_rollback: Some(last.status), ..outcome },
         };
-        previous = Some(rollout);
-        let Some(next) = rollback(context, &last).await? else { return Ok(rollout) };
+        previous = Some(outcome);
+        let Some(next) = find_rollback(context, &last).await? else { return Ok(outcome) };
         println!();
         id = next.id.to_string();
     }
 }
 
 /// The deployment that rolls a failed one back. The servers create it a moment after the failure.
-async fn rollback(context: &Context, failed: &Deployment) -> Result<Option<Deployment>, Failure> {
+async fn find_rollback(context: &Context, failed: &Deployment) -> Result<Option<Deployment>, Failure> {
     if failed.status != DeploymentStatus::Failed || !failed.task_groups.values().any(|group| group.auto_revert) {
         return Ok(None);
     }
     // Without a stable version there is no rollback, and the description says so.
     let announced = failed.status_description.contains("- rolling back");
     let deadline = Instant::now() + if announced { ANNOUNCED_ROLLBACK_TIMEOUT } else { ROLLBACK_TIMEOUT };
-    let request = Request::get(format!("/v1/job/{}/deployment", nomadd_api::segment(&failed.job_id)));
+    let request = Request::get(format!("/v1/job/{}/deployment", nomadd_api::encode_path_segment(&failed.job_id)));
     let read_failure = |error: &ApiError| Failure::request("reading deployment", error);
     while Instant::now() < deadline {
-        tokio::time::sleep(FRAME_TIME).await;
+        tokio::time::sleep(FRAME_INTERVAL).await;
         let newest = retry::call::<Option<Deployment>>(context, request.clone(), read_failure).await?.value;
         if let Some(newest) = newest.filter(|newest| newest.id != failed.id) {
             return Ok(Some(newest));
@@ -78,7 +83,7 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
         let result = loop {
             tokio::select! {
                 response = &mut query => break response,
-                () = tokio::time::sleep(FRAME_TIME), if live.drawn_lines > 0 => live.tick(id, length),
+                () = tokio::time::sleep(FRAME_INTERVAL), if live.drawn_lines > 0 => live.tick(id, length),
             }
         };
         let response = match result {
@@ -100,11 +105,11 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
                 block.push_str(&format!("\n\n{}\n{table}", context.bold("Allocations")));
             }
             if awaits_promotion(&current) {
-                let promote = command("job promote", &current.namespace, &text::shell_word(&current.job_id));
+                let promote = suggested_command("job promote", &current.namespace, &text::shell_quote(&current.job_id));
                 block.push_str(&format!("\n\nThe canaries are healthy. To continue, run: {promote}"));
             }
-            if context.terminal && fits_terminal(&block) {
-                live.show(id, length, &current, &block);
+            if context.is_terminal && fits_terminal(&block) {
+                live.redraw(id, length, &current, &block);
             } else {
                 live.drawn_lines = 0;
                 println!("{indent}\n{block}");
@@ -114,7 +119,7 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
             return Ok(current);
         }
         if response_index == 0 {
-            tokio::time::sleep(FRAME_TIME).await;
+            tokio::time::sleep(FRAME_INTERVAL).await;
         }
         index = response_index;
         newest = Some(current);
@@ -122,7 +127,7 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
 }
 
 /// Whether a deployment is in progress and has not placed anything yet.
-pub async fn is_empty(context: &Context, id: &str) -> Result<bool, Failure> {
+pub async fn has_no_placements(context: &Context, id: &str) -> Result<bool, Failure> {
     let (deployment, _) =
         require_deployment(id, retry::call(context, deployment_request(id, 0), fetch_failure).await?)?;
     Ok(is_in_progress(deployment.status) && deployment.task_groups.values().all(|group| group.placed_allocs == 0))
@@ -141,7 +146,7 @@ fn is_in_progress(status: DeploymentStatus) -> bool {
 
 /// Builds a blocking query for a deployment. Index 0 does not block.
 fn deployment_request(id: &str, index: u64) -> Request {
-    let request = Request::get(format!("/v1/deployment/{}", nomadd_api::segment(id)));
+    let request = Request::get(format!("/v1/deployment/{}", nomadd_api::encode_path_segment(id)));
     if index > 0 { request.query("index", index).query("wait", "1m") } else { request }
 }
 
@@ -157,11 +162,11 @@ fn require_deployment(id: &str, response: ApiResponse<Option<Deployment>>) -> Re
 }
 
 async fn allocation_table(context: &Context, id: &str) -> Result<String, Failure> {
-    let request = Request::get(format!("/v1/deployment/allocations/{}", nomadd_api::segment(id)));
-    let failed = |error: &ApiError| Failure::request("fetching allocations", error);
-    let stubs = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
+    let request = Request::get(format!("/v1/deployment/allocations/{}", nomadd_api::encode_path_segment(id)));
+    let to_failure = |error: &ApiError| Failure::request("fetching allocations", error);
+    let stubs = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
     let mut stubs = stubs.value.unwrap_or_default();
-    allocations::newest_first(&mut stubs);
+    allocations::sort_newest_first(&mut stubs);
     Ok(allocations::table(&stubs, true, text::now()))
 }
 
@@ -193,15 +198,15 @@ impl LiveView {
 
     fn spinner_line(&self, id: &str, length: IdLength) -> String {
         let frame = SPINNER_FRAMES.get(self.frame).copied().unwrap_or('*');
-        format!("  {frame} Deployment {:?} in progress...", length.id(id))
+        format!("  {frame} Deployment {:?} in progress...", length.format(id))
     }
 
     /// Redraws the spinner and the block.
-    fn show(&mut self, id: &str, length: IdLength, deployment: &Deployment, block: &str) {
+    fn redraw(&mut self, id: &str, length: IdLength, deployment: &Deployment, block: &str) {
         if self.drawn_lines > 0 {
             print!("\u{1b}[{}A\u{1b}[0G\u{1b}[J", self.drawn_lines + 1);
         }
-        let short = length.id(id);
+        let short = length.format(id);
         match deployment.status {
             DeploymentStatus::Successful => println!("  ✓ Deployment {short:?} successful"),
             status if is_in_progress(status) => println!("{}", self.spinner_line(id, length)),

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::failure::{Failure, chain};
+use crate::failure::{Failure, format_error_chain};
 
 /// The exit code if the outcome is unknown. `ssh` uses it for a lost connection.
 const EXIT_OUTCOME_UNKNOWN: u8 = 255;
@@ -19,15 +19,15 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The minimum and maximum backoff.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
-/// Sends a request and retries transient errors. `failed` formats the final error.
+/// Sends a request and retries transient errors. `to_failure` formats the final error.
 pub async fn call<T: DeserializeOwned>(
     context: &Context,
     request: Request,
-    failed: impl Fn(&ApiError) -> Failure,
+    to_failure: impl Fn(&ApiError) -> Failure,
 ) -> Result<ApiResponse<T>, Failure> {
     match context.client.call(request.clone()).await {
         Ok(response) => Ok(response),
-        Err(error) => retry_after_error(context, request, error, failed).await,
+        Err(error) => retry_after_error(context, request, error, to_failure).await,
     }
 }
 
@@ -36,15 +36,15 @@ pub async fn retry_after_error<T: DeserializeOwned>(
     context: &Context,
     request: Request,
     mut error: ApiError,
-    failed: impl Fn(&ApiError) -> Failure,
+    to_failure: impl Fn(&ApiError) -> Failure,
 ) -> Result<ApiResponse<T>, Failure> {
     if !is_retryable(&error) {
-        return Err(failed(&error));
+        return Err(to_failure(&error));
     }
-    eprintln!("{}; retrying for up to {} minutes", chain(&error), RETRY_TIMEOUT.as_secs() / 60);
+    eprintln!("{}; retrying for up to {} minutes", format_error_chain(&error), RETRY_TIMEOUT.as_secs() / 60);
     let start = Instant::now();
     while is_retryable(&error) {
-        let Some(delay) = backoff(start.elapsed()) else { return Err(retries_exhausted(failed(&error))) };
+        let Some(delay) = backoff(start.elapsed()) else { return Err(retries_exhausted(to_failure(&error))) };
         tokio::time::sleep(delay).await;
         match context.client.call(request.clone()).await {
             Ok(response) => {
@@ -54,7 +54,7 @@ pub async fn retry_after_error<T: DeserializeOwned>(
             Err(next) => error = next,
         }
     }
-    Err(failed(&error))
+    Err(to_failure(&error))
 }
 
 /// Whether an error may be transient. TLS errors count, because an agent may exit during a handshake.

@@ -3,7 +3,7 @@
 use nomadd_model as model;
 use serde_json::{Map, Value};
 
-use super::Complete;
+use super::FillOmittedFn;
 
 /// Fields that hold a map whose keys are data, not field names.
 const MAPS: &[&str] = &[
@@ -66,7 +66,7 @@ const MAPS: &[&str] = &[
 const FREE_FORM: &[&str] = &["Config", "Policy", "Stats"];
 
 /// The types that omit empty fields from their JSON.
-const WITH_OMITTED_FIELDS: &[Complete] = &[
+const WITH_OMITTED_FIELDS: &[FillOmittedFn] = &[
     model::AclToken::complete,
     model::AllocFileInfo::complete,
     model::Allocation::complete,
@@ -98,7 +98,7 @@ const WITH_OMITTED_FIELDS: &[Complete] = &[
 pub fn add_optional(data: &mut Value, key: &str) -> bool {
     let mut omitted = Map::new();
     WITH_OMITTED_FIELDS.iter().for_each(|complete| complete(&mut omitted));
-    add(data, key, if omitted.contains_key(key) { Scope::Subtree } else { Scope::Nowhere })
+    add_in_scope(data, key, if omitted.contains_key(key) { Scope::Subtree } else { Scope::Nowhere })
 }
 
 /// Where the key may be absent.
@@ -109,11 +109,11 @@ enum Scope {
     Subtree,
 }
 
-fn add(data: &mut Value, key: &str, scope: Scope) -> bool {
+fn add_in_scope(data: &mut Value, key: &str, scope: Scope) -> bool {
     let inherited = if scope == Scope::Subtree { scope } else { Scope::Nowhere };
     let mut added = false;
     match data {
-        Value::Array(items) => items.iter_mut().for_each(|item| added |= add(item, key, inherited)),
+        Value::Array(items) => items.iter_mut().for_each(|item| added |= add_in_scope(item, key, inherited)),
         Value::Object(fields) => {
             for (name, field) in fields.iter_mut() {
                 let scope = match name.as_str() {
@@ -121,7 +121,7 @@ fn add(data: &mut Value, key: &str, scope: Scope) -> bool {
                     name if MAPS.contains(&name) => Scope::Object,
                     _ => Scope::Nowhere,
                 };
-                added |= add(field, key, scope);
+                added |= add_in_scope(field, key, scope);
             }
             if scope != Scope::Nowhere && !fields.contains_key(key) {
                 fields.insert(key.to_owned(), Value::Null);

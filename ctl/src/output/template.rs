@@ -13,7 +13,7 @@ use super::fields;
 ///
 /// As in Nomad, a field that the object does not have is an error, while a missing key of a map such as `Meta` is not.
 pub fn render(template: &str, response: &serde_json::Value) -> Result<String, TemplateError> {
-    let mut text = parse(template, MissingKey::Invalid)?.execute_to_string(&value(response))?;
+    let mut text = parse(template, MissingKey::Invalid)?.execute_to_string(&to_template_value(response))?;
     check_fields(template, response)?;
     text.push('\n');
     Ok(text)
@@ -22,8 +22,8 @@ pub fn render(template: &str, response: &serde_json::Value) -> Result<String, Te
 fn parse(template: &str, missing: MissingKey) -> Result<Template, TemplateError> {
     Template::new("format")
         .missing_key(missing)
-        .func("json", |values| Ok(Value::String(json(values.first(), false).into())))
-        .func("prettyjson", |values| Ok(Value::String(json(values.first(), true).into())))
+        .func("json", |values| Ok(Value::String(format_json(values.first(), false).into())))
+        .func("prettyjson", |values| Ok(Value::String(format_json(values.first(), true).into())))
         .parse(template)
 }
 
@@ -32,7 +32,7 @@ fn parse(template: &str, missing: MissingKey) -> Result<Template, TemplateError>
 fn check_fields(template: &str, response: &serde_json::Value) -> Result<(), TemplateError> {
     let strict = parse(template, MissingKey::Error)?;
     let mut data = response.clone();
-    while let Err(TemplateError::MissingKey { key }) = strict.execute_to_string(&value(&data)) {
+    while let Err(TemplateError::MissingKey { key }) = strict.execute_to_string(&to_template_value(&data)) {
         if !fields::add_optional(&mut data, &key) {
             return Err(TemplateError::Exec(format!("can't evaluate field {key}; -json shows the fields")));
         }
@@ -40,7 +40,7 @@ fn check_fields(template: &str, response: &serde_json::Value) -> Result<(), Temp
     Ok(())
 }
 
-fn value(response: &serde_json::Value) -> Value {
+fn to_template_value(response: &serde_json::Value) -> Value {
     use serde_json::Value as Json;
     match response {
         Json::Null => Value::Nil,
@@ -51,16 +51,16 @@ fn value(response: &serde_json::Value) -> Value {
             _ => Value::Float(number.as_f64().unwrap_or_default()),
         },
         Json::String(text) => Value::String(text.as_str().into()),
-        Json::Array(items) => Value::List(items.iter().map(value).collect::<Vec<_>>().into()),
+        Json::Array(items) => Value::List(items.iter().map(to_template_value).collect::<Vec<_>>().into()),
         Json::Object(fields) => {
             let fields: BTreeMap<Arc<str>, Value> =
-                fields.iter().map(|(key, field)| (key.as_str().into(), value(field))).collect();
+                fields.iter().map(|(key, field)| (key.as_str().into(), to_template_value(field))).collect();
             Value::Map(Arc::new(fields))
         }
     }
 }
 
-fn json(value: Option<&Value>, pretty: bool) -> String {
+fn format_json(value: Option<&Value>, pretty: bool) -> String {
     let json = value.map(to_json).unwrap_or_default();
     if pretty { format!("{json:#}") } else { json.to_string() }
 }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_see_the_fields_of_the_answer() {
+    fn templates_read_response_fields() {
         let response = serde_json::json!([{"Name": "dev-node", "Status": "ready", "N": 3}, {"Name": "b", "Status": "down", "N": 4}]);
         for (template, expected) in [
             ("{{range .}}{{.Name}} {{.Status}}{{println}}{{end}}", "dev-node ready\nb down\n\n"),

@@ -11,7 +11,7 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
     if allocations.is_empty() {
         return "No allocations placed".to_owned();
     }
-    let length = IdLength::of(verbose);
+    let length = IdLength::from_verbose(verbose);
     let header: &[&str] = if verbose {
         &["ID", "Eval ID", "Node ID", "Node Name", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]
     } else {
@@ -20,14 +20,14 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
     let mut table = Table::new(header);
     for allocation in allocations {
         let format_time = |nanoseconds: i64| match verbose {
-            true => text::local(Time(nanoseconds)),
-            false => text::ago(Time(nanoseconds), now),
+            true => text::local_time(Time(nanoseconds)),
+            false => text::relative_time(Time(nanoseconds), now),
         };
-        let mut row = vec![length.id(allocation.id)];
+        let mut row = vec![length.format(allocation.id)];
         if verbose {
-            row.push(length.id(allocation.eval_id));
+            row.push(length.format(allocation.eval_id));
         }
-        row.push(length.id(allocation.node_id));
+        row.push(length.format(allocation.node_id));
         if verbose {
             row.push(allocation.node_name.to_string());
         }
@@ -39,25 +39,25 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
             format_time(allocation.create_time),
             format_time(allocation.modify_time),
         ]);
-        table.row(row);
+        table.add_row(row);
     }
-    table.text()
+    table.render()
 }
 
 /// Like [`table`], but sorted newest first.
-pub fn table_or_none(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
+pub fn sorted_table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
     let mut allocations = allocations.to_vec();
-    newest_first(&mut allocations);
+    sort_newest_first(&mut allocations);
     if allocations.is_empty() { "No allocations placed".to_owned() } else { table(&allocations, verbose, now) }
 }
 
 /// Sorts newest first, as Nomad's API client does.
-pub fn newest_first(allocations: &mut [AllocationListStub]) {
+pub fn sort_newest_first(allocations: &mut [AllocationListStub]) {
     allocations.sort_by_key(|allocation| std::cmp::Reverse(allocation.create_index));
 }
 
 /// Sorts a JSON list of allocations or nodes newest first. Scripts rely on that order.
-pub fn newest_first_json(response: &mut Value) {
+pub fn sort_json_newest_first(response: &mut Value) {
     let items = response.as_array_mut().map(Vec::as_mut_slice).unwrap_or_default();
     items.sort_by_key(|item| std::cmp::Reverse(item["CreateIndex"].as_u64()));
 }

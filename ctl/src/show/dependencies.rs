@@ -5,7 +5,7 @@ use nomadd_model::{DependencyState, DependencyStatus};
 use crate::table::Table;
 use crate::text::printable;
 
-fn target(dependency: &DependencyStatus) -> String {
+fn format_target(dependency: &DependencyStatus) -> String {
     format!("{} {:?}", if dependency.is_group { "group" } else { "job" }, &*dependency.name)
 }
 
@@ -15,13 +15,13 @@ pub fn table(dependencies: &[DependencyStatus]) -> String {
     for dependency in dependencies {
         let group = if dependency.group.is_empty() { "<all>" } else { &*dependency.group };
         let (condition, state) = (dependency.condition.as_str(), dependency.state.as_str());
-        table.row([group, &target(dependency), condition, state, &dependency.description]);
+        table.add_row([group, &format_target(dependency), condition, state, &dependency.description]);
     }
-    table.text()
+    table.render()
 }
 
 /// Returns one message for each dependency that is not met.
-pub fn unmet(dependencies: &[DependencyStatus]) -> Vec<String> {
+pub fn unmet_messages(dependencies: &[DependencyStatus]) -> Vec<String> {
     let message = |dependency: &DependencyStatus| {
         let subject = match &*dependency.group {
             "" => "The job".to_owned(),
@@ -33,7 +33,7 @@ pub fn unmet(dependencies: &[DependencyStatus]) -> Vec<String> {
             DependencyState::Failed => "will not run: it needs",
         };
         let (condition, description) = (dependency.condition.as_str(), printable(&dependency.description));
-        Some(format!("{subject} {verb} {} to be {condition}: {description}", target(dependency)))
+        Some(format!("{subject} {verb} {} to be {condition}: {description}", format_target(dependency)))
     };
     dependencies.iter().filter_map(message).collect()
 }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unmet_dependencies_name_who_waits_for_what() {
+    fn unmet_messages_name_the_dependent_and_the_dependency() {
         let dependencies: Vec<DependencyStatus> = serde_json::from_value(serde_json::json!([
             {"Name": "db", "Condition": "healthy", "State": "waiting", "Description": "0 of 1 are healthy"},
             {"Group": "b", "Name": "a", "IsGroup": true, "Condition": "complete", "State": "met"},
@@ -54,7 +54,7 @@ mod tests {
             "The job waits for job \"db\" to be healthy: 0 of 1 are healthy",
             "Task Group \"c\" will not run: it needs group \"b\" to be complete: it failed",
         ];
-        assert_eq!(unmet(&dependencies), expected);
+        assert_eq!(unmet_messages(&dependencies), expected);
         assert!(table(&dependencies).contains("<all>       job \"db\"    healthy    waiting  0 of 1 are healthy"));
     }
 }

@@ -3,31 +3,31 @@
 use nomadd_model::{Deployment, Time};
 
 use crate::context::Context;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength};
 
 /// Formats a deployment, including its job's ID and version.
 pub fn details(deployment: &Deployment, length: IdLength, context: &Context) -> String {
-    let block = Block::new()
-        .with("ID", length.id(deployment.id))
+    let block = KeyValueBlock::new()
+        .with("ID", length.format(deployment.id))
         .with("Job ID", &deployment.job_id)
         .with("Job Version", deployment.job_version)
         .with("Status", deployment.status)
         .with("Description", &deployment.status_description);
-    format!("{}{}", block.text(), groups(deployment, context))
+    format!("{}{}", block.render(), groups_section(deployment, context))
 }
 
 /// Formats a deployment for `job status`, without the job's fields.
-pub fn of_job(deployment: &Deployment, length: IdLength, context: &Context) -> String {
-    let block = Block::new()
-        .with("ID", length.id(deployment.id))
+pub fn job_status_details(deployment: &Deployment, length: IdLength, context: &Context) -> String {
+    let block = KeyValueBlock::new()
+        .with("ID", length.format(deployment.id))
         .with("Status", deployment.status)
         .with("Description", &deployment.status_description);
-    format!("{}{}", block.text(), groups(deployment, context))
+    format!("{}{}", block.render(), groups_section(deployment, context))
 }
 
 /// Formats the table of groups. Optional columns appear if any group uses them.
-fn groups(deployment: &Deployment, context: &Context) -> String {
+fn groups_section(deployment: &Deployment, context: &Context) -> String {
     let groups = &deployment.task_groups;
     if groups.is_empty() {
         return String::new();
@@ -51,10 +51,10 @@ fn groups(deployment: &Deployment, context: &Context) -> String {
         row.push(group.desired_total.to_string());
         row.extend(has_canaries.then(|| if_canaries(group.desired_canaries.to_string())));
         row.extend([group.placed_allocs, group.healthy_allocs, group.unhealthy_allocs].map(|count| count.to_string()));
-        row.extend(has_deadlines.then(|| text::utc(group.require_progress_by)));
-        table.row(row);
+        row.extend(has_deadlines.then(|| text::utc_time(group.require_progress_by)));
+        table.add_row(row);
     }
-    format!("\n\n{}\n{}", context.bold("Deployed"), table.text())
+    format!("\n\n{}\n{}", context.bold("Deployed"), table.render())
 }
 
 /// The table of deployments, in the order given.
@@ -64,20 +64,20 @@ pub fn table(deployments: &[Deployment], length: IdLength) -> String {
     }
     let mut table = Table::new(&["ID", "Job ID", "Job Version", "Status", "Description"]);
     for deployment in deployments {
-        table.row([
-            length.id(deployment.id),
+        table.add_row([
+            length.format(deployment.id),
             deployment.job_id.to_string(),
             deployment.job_version.to_string(),
             deployment.status.to_string(),
             deployment.status_description.clone(),
         ]);
     }
-    table.text()
+    table.render()
 }
 
 /// Formats a deployment below a timestamp, as the monitor prints it.
 pub fn with_timestamp(deployment: &Deployment, length: IdLength, context: &Context, now: Time) -> String {
-    format!("{}\n{}", text::local(now), details(deployment, length, context))
+    format!("{}\n{}", text::local_time(now), details(deployment, length, context))
 }
 
 #[cfg(test)]
@@ -88,8 +88,8 @@ mod tests {
 
     fn groups_table(groups: Value) -> String {
         let context = Context::new(
-            &crate::context::Global { no_color: true, ..Default::default() },
-            crate::context::Needs::Agent,
+            &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+            crate::context::AgentAccess::Required,
         )
         .unwrap();
         let deployment = json!({"ID": "7e3cec59-0000-0000-0000-000000000000", "JobID": "roll", "JobVersion": 2,
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_appear_where_a_group_uses_them() {
+    fn optional_columns_appear_only_if_a_group_uses_them() {
         let canary = json!({"DesiredTotal": 3, "DesiredCanaries": 1, "PlacedAllocs": 1, "HealthyAllocs": 1,
             "ProgressDeadline": 60_000_000_000_i64, "RequireProgressBy": "2026-11-21T02:59:06Z"});
         let expected = "\

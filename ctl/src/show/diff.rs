@@ -9,16 +9,16 @@ use crate::context::Context;
 use crate::text::printable;
 
 /// Formats a job diff without a trailing newline. `verbose` shows the contents of added and deleted blocks.
-pub fn job(diff: &JobDiff, verbose: bool, context: &Context) -> String {
-    let painter = Painter { context, verbose };
-    let mut out = format!("{}{}\n", painter.marker(&diff.kind), context.bold(&format!("Job: {:?}", diff.id)));
-    let mut widths = Widths::of(&diff.fields, &diff.objects);
+pub fn format_job_diff(diff: &JobDiff, verbose: bool, context: &Context) -> String {
+    let formatter = DiffFormatter { context, verbose };
+    let mut out = format!("{}{}\n", formatter.marker(&diff.kind), context.bold(&format!("Job: {:?}", diff.id)));
+    let mut widths = Widths::new(&diff.fields, &diff.objects);
     widths.fit_markers(diff.task_groups.iter().map(|group| &*group.kind));
     if diff.kind == "Edited" || verbose {
-        painter.fields_and_objects(&mut out, &diff.fields, &diff.objects, 0, widths);
+        formatter.write_fields_and_objects(&mut out, &diff.fields, &diff.objects, 0, widths);
     }
     for group in &diff.task_groups {
-        painter.group(&mut out, group, widths.marker - marker_width(&group.kind));
+        formatter.write_group(&mut out, group, widths.marker - marker_width(&group.kind));
         out.push('\n');
     }
     out.trim().to_owned()
@@ -31,7 +31,7 @@ struct Widths {
 }
 
 impl Widths {
-    fn of(fields: &[FieldDiff], objects: &[ObjectDiff]) -> Self {
+    fn new(fields: &[FieldDiff], objects: &[ObjectDiff]) -> Self {
         let name = fields.iter().map(|field| printable(&field.name).len()).max().unwrap_or(0);
         let mut widths = Self { name, marker: 0 };
         widths.fit_markers(fields.iter().map(|field| &*field.kind));
@@ -56,12 +56,12 @@ fn spaces(count: usize) -> String {
     " ".repeat(count)
 }
 
-struct Painter<'a> {
+struct DiffFormatter<'a> {
     context: &'a Context,
     verbose: bool,
 }
 
-impl Painter<'_> {
+impl DiffFormatter<'_> {
     fn marker(&self, kind: &str) -> String {
         let (style, sign) = match kind {
             "Added" => ("32", "+"),
@@ -72,7 +72,7 @@ impl Painter<'_> {
         format!("{} ", self.context.paint(style, sign))
     }
 
-    fn group(&self, out: &mut String, group: &TaskGroupDiff, padding: usize) {
+    fn write_group(&self, out: &mut String, group: &TaskGroupDiff, padding: usize) {
         let title = self.context.bold(&format!("Task Group: {:?}", group.name));
         out.push_str(&format!("{}{}{title}", self.marker(&group.kind), spaces(padding)));
         let updates: Vec<String> = group
@@ -95,18 +95,18 @@ impl Painter<'_> {
             out.push_str(&format!(" ({})", updates.join(", ")));
         }
         out.push('\n');
-        let mut widths = Widths::of(&group.fields, &group.objects);
+        let mut widths = Widths::new(&group.fields, &group.objects);
         widths.fit_markers(group.tasks.iter().map(|task| &*task.kind));
         if group.kind == "Edited" || self.verbose {
-            self.fields_and_objects(out, &group.fields, &group.objects, padding + 2, widths);
+            self.write_fields_and_objects(out, &group.fields, &group.objects, padding + 2, widths);
         }
         for task in &group.tasks {
-            self.task(out, task, padding + 2, widths.marker - marker_width(&task.kind));
+            self.write_task(out, task, padding + 2, widths.marker - marker_width(&task.kind));
             out.push('\n');
         }
     }
 
-    fn task(&self, out: &mut String, task: &TaskDiff, indent: usize, padding: usize) {
+    fn write_task(&self, out: &mut String, task: &TaskDiff, indent: usize, padding: usize) {
         let title = self.context.bold(&format!("Task: {:?}", task.name));
         out.push_str(&format!("{}{}{}{title}", spaces(indent), self.marker(&task.kind), spaces(padding)));
         out.push_str(&self.annotations(&task.annotations));
@@ -114,7 +114,13 @@ impl Painter<'_> {
             return;
         }
         out.push('\n');
-        self.fields_and_objects(out, &task.fields, &task.objects, indent + 2, Widths::of(&task.fields, &task.objects));
+        self.write_fields_and_objects(
+            out,
+            &task.fields,
+            &task.objects,
+            indent + 2,
+            Widths::new(&task.fields, &task.objects),
+        );
         // The caller ends the last line.
         if out.ends_with('\n') {
             out.pop();
@@ -136,7 +142,7 @@ impl Painter<'_> {
     }
 
     /// Appends the fields and then the blocks, each line with a newline.
-    fn fields_and_objects(
+    fn write_fields_and_objects(
         &self,
         out: &mut String,
         fields: &[FieldDiff],
@@ -164,8 +170,8 @@ impl Painter<'_> {
             let padding = widths.marker - marker_width(&object.kind);
             let marker = self.marker(&object.kind);
             out.push_str(&format!("{}{marker}{}{} {{\n", spaces(indent), spaces(padding), printable(&object.name)));
-            let inner = Widths::of(&object.fields, &object.objects);
-            self.fields_and_objects(out, &object.fields, &object.objects, indent + padding + 2, inner);
+            let inner = Widths::new(&object.fields, &object.objects);
+            self.write_fields_and_objects(out, &object.fields, &object.objects, indent + padding + 2, inner);
             out.push_str(&format!("{}}}\n", spaces(indent + marker_width(&object.kind) + padding)));
         }
     }

@@ -6,22 +6,22 @@ use crate::table::Table;
 use crate::text::IdLength;
 
 /// Formats evaluations as a table, in the given order.
-pub fn of_job(evaluations: &[Evaluation], length: IdLength) -> String {
+pub fn job_table(evaluations: &[Evaluation], length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Priority", "Triggered By", "Status", "Placement Failures"]);
     for evaluation in evaluations {
-        table.row([
-            length.id(evaluation.id),
+        table.add_row([
+            length.format(evaluation.id),
             evaluation.priority.to_string(),
             evaluation.triggered_by.to_string(),
             evaluation.status.to_string(),
-            failures(evaluation).to_owned(),
+            placement_failures_cell(evaluation).to_owned(),
         ]);
     }
-    table.text()
+    table.render()
 }
 
 /// Returns the "Placement Failures" cell. A blocked evaluation is still in progress.
-pub fn failures(evaluation: &Evaluation) -> &'static str {
+pub fn placement_failures_cell(evaluation: &Evaluation) -> &'static str {
     match evaluation.status {
         EvaluationStatus::Blocked => "N/A - In Progress",
         _ if evaluation.failed_tg_allocs.is_empty() => "false",

@@ -13,7 +13,7 @@ pub fn next_launch(periodic: &PeriodicConfig, now: Time) -> String {
         Ok((zone, Some(next))) => {
             // A launch is at a whole second, so rounding up never shows "0s".
             let wait = nomadd_model::Duration(next.since(now).0.saturating_add(999_999_999));
-            format!("{} ({} from now)", text::in_zone(next, &zone), text::seconds(wait))
+            format!("{} ({} from now)", text::time_in_zone(next, &zone), text::whole_seconds(wait))
         }
         Ok((_, None)) => "none (the schedule has no further time)".to_owned(),
         Err(error) => format!("unknown ({error})"),

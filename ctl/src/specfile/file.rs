@@ -32,7 +32,7 @@ impl Syntax {
 
 /// Reads a file, or standard input for `-`. Returns its name for errors and its text.
 pub fn read(name: &str) -> Result<(String, String), InputError> {
-    Ok((if name == "-" { STDIN } else { name }.to_owned(), input::text(name, MAX_FILE_BYTES)?))
+    Ok((if name == "-" { STDIN } else { name }.to_owned(), input::read_text(name, MAX_FILE_BYTES)?))
 }
 
 /// Like `read`, but the error names the file.
@@ -43,15 +43,15 @@ pub fn read_spec(name: &str) -> Result<(String, String), Failure> {
 
 /// Atomically creates a file that only its owner can read. Fails if the file exists.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Failure> {
-    let failed = |error: io::Error| match error.kind() {
+    let to_failure = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => Failure::new(format!("File {path:?} already exists")),
         _ => Failure::new(format!("Failed to write file {path:?}: {error}")),
     };
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Temporary files are created with mode 0600.
-    let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
-    file.write_all(content).and_then(|()| file.as_file().sync_all()).map_err(failed)?;
-    file.persist_noclobber(path).map(drop).map_err(|error| failed(error.error))
+    let mut file = tempfile::NamedTempFile::new_in(directory).map_err(to_failure)?;
+    file.write_all(content).and_then(|()| file.as_file().sync_all()).map_err(to_failure)?;
+    file.persist_noclobber(path).map(drop).map_err(|error| to_failure(error.error))
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_private_file_is_for_its_owner_and_replaces_nothing() {
+    fn write_private_sets_mode_0600_and_never_overwrites() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("keys.json");
         write_private(&path, b"first").unwrap();

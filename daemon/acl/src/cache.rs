@@ -33,14 +33,16 @@ impl AclCache {
 
     /// Returns the compiled ACL of a grant and an ID that is unique within this cache, for use in response cache keys.
     pub fn get_with_id(&self, grant: &Grant) -> (u64, Arc<Acl>) {
-        let names = |Workload { namespace, job_id, group, task, allocation_id: _ }: &Workload| {
+        let workload_names = |Workload { namespace, job_id, group, task, allocation_id: _ }: &Workload| {
             [namespace, job_id, group, task].map(Clone::clone)
         };
         let versions = grant.policies.iter().map(|policy| (policy.name.clone(), policy.modify_index)).collect();
-        let key = (grant.management, grant.refusal.is_some(), grant.workload.as_ref().map(names), versions);
+        let key = (grant.management, grant.refusal.is_some(), grant.workload.as_ref().map(workload_names), versions);
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let same = |(a, b): (&Arc<AclPolicy>, &Arc<AclPolicy>)| Arc::ptr_eq(a, b) || a.rules == b.rules;
-        if let Some(entry) = lock().0.get(&key).filter(|entry| entry.policies.iter().zip(&grant.policies).all(same)) {
+        let same_rules = |(a, b): (&Arc<AclPolicy>, &Arc<AclPolicy>)| Arc::ptr_eq(a, b) || a.rules == b.rules;
+        if let Some(entry) =
+            lock().0.get(&key).filter(|entry| entry.policies.iter().zip(&grant.policies).all(same_rules))
+        {
             return (entry.id, Arc::clone(&entry.acl));
         }
         // Allocations of one task share an entry, so it must not name one of them.

@@ -80,24 +80,24 @@ string_enum! {
 }
 
 /// The capabilities of one kind of rule.
-pub(crate) trait Kind: Copy + Ord + Display + FromStr + 'static {
+pub(crate) trait CapabilityKind: Copy + Ord + Display + FromStr + 'static {
     /// Every value that `capabilities` may hold, besides `deny`.
-    const NAMED: &'static [Self];
+    const CAPABILITIES: &'static [Self];
     /// The values that `policy` may have, besides `deny`.
     const POLICIES: &'static [&'static str];
     /// Expands one of [`Self::POLICIES`] to its capabilities.
-    fn of_policy(policy: &str) -> Vec<Self>;
+    fn from_policy(policy: &str) -> Vec<Self>;
     /// The other capabilities that this one includes.
-    fn includes(self) -> &'static [Self] {
+    fn implied(self) -> &'static [Self] {
         &[]
     }
 }
 
-impl Kind for Capability {
-    const NAMED: &'static [Self] = Self::ALL;
+impl CapabilityKind for Capability {
+    const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &["read", "write", "scale"];
 
-    fn of_policy(policy: &str) -> Vec<Self> {
+    fn from_policy(policy: &str) -> Vec<Self> {
         use Capability::*;
         let scaling = [ReadJobScaling, ListScalingPolicies, ReadScalingPolicy];
         let read =
@@ -122,7 +122,7 @@ impl Kind for Capability {
         }
     }
 
-    fn includes(self) -> &'static [Self] {
+    fn implied(self) -> &'static [Self] {
         use Capability::*;
         match self {
             SubmitJob => &[
@@ -156,63 +156,67 @@ impl Kind for Capability {
     }
 }
 
-impl Kind for VariableCapability {
-    const NAMED: &'static [Self] = Self::ALL;
+impl CapabilityKind for VariableCapability {
+    const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &[];
 
-    fn of_policy(_: &str) -> Vec<Self> {
+    fn from_policy(_: &str) -> Vec<Self> {
         Vec::new()
     }
-    fn includes(self) -> &'static [Self] {
+    fn implied(self) -> &'static [Self] {
         if self == Self::Read { &[Self::List] } else { &[] }
     }
 }
 
-impl Kind for PoolCapability {
-    const NAMED: &'static [Self] = Self::ALL;
+impl CapabilityKind for PoolCapability {
+    const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &["read", "write"];
 
-    fn of_policy(policy: &str) -> Vec<Self> {
+    fn from_policy(policy: &str) -> Vec<Self> {
         if policy == "read" { vec![Self::Read] } else { Self::ALL.to_vec() }
     }
 }
 
-impl Kind for VolumeCapability {
-    const NAMED: &'static [Self] = Self::ALL;
+impl CapabilityKind for VolumeCapability {
+    const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &["read", "write"];
 
-    fn of_policy(policy: &str) -> Vec<Self> {
+    fn from_policy(policy: &str) -> Vec<Self> {
         if policy == "read" { vec![Self::MountReadOnly] } else { Self::ALL.to_vec() }
     }
-    fn includes(self) -> &'static [Self] {
+    fn implied(self) -> &'static [Self] {
         if self == Self::MountReadWrite { &[Self::MountReadOnly] } else { &[] }
     }
 }
 
-impl Kind for OperatorCapability {
-    const NAMED: &'static [Self] = Self::ALL;
+impl CapabilityKind for OperatorCapability {
+    const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &["read", "write"];
 
-    fn of_policy(policy: &str) -> Vec<Self> {
+    fn from_policy(policy: &str) -> Vec<Self> {
         if policy == "read" { vec![Self::LicenseRead, Self::KeyringRead] } else { Self::ALL.to_vec() }
     }
 }
 
-impl Kind for SentinelCapability {
-    const NAMED: &'static [Self] = Self::ALL;
+impl CapabilityKind for SentinelCapability {
+    const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &["read", "write"];
 
-    fn of_policy(policy: &str) -> Vec<Self> {
+    fn from_policy(policy: &str) -> Vec<Self> {
         if policy == "read" { vec![Self::Read] } else { Self::ALL.to_vec() }
     }
 }
 
 /// Rules that have a `policy` and no `capabilities`.
-impl Kind for Level {
-    const NAMED: &'static [Self] = &[];
+impl CapabilityKind for Level {
+    const CAPABILITIES: &'static [Self] = &[];
     const POLICIES: &'static [&'static str] = &["list", "read", "write"];
 
-    fn of_policy(policy: &str) -> Vec<Self> {
-        Self::ALL.iter().copied().filter(|level| policy.parse().is_ok_and(|most: Self| *level <= most)).collect()
+    fn from_policy(policy: &str) -> Vec<Self> {
+        Self::ALL
+            .iter()
+            .copied()
+            .filter(|level| policy.parse().is_ok_and(|max_level: Self| *level <= max_level))
+            .collect()
     }
 }

@@ -8,29 +8,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use nomadd_model::{Grant, Workload, glob};
 
 use crate::capability::{
-    Capability, Kind, Level, OperatorCapability, PoolCapability, VariableCapability, VolumeCapability,
+    Capability, CapabilityKind, Level, OperatorCapability, PoolCapability, VariableCapability, VolumeCapability,
 };
 use crate::policy::{Policy, Rule};
 
 /// The merged rules of one label.
 #[derive(Clone, Debug)]
-struct Granted<C> {
+struct MergedRule<C> {
     capabilities: BTreeSet<C>,
     deny: bool,
 }
 
-impl<C> Default for Granted<C> {
+impl<C> Default for MergedRule<C> {
     fn default() -> Self {
         Self { capabilities: BTreeSet::new(), deny: false }
     }
 }
 
-impl<C: Kind> Granted<C> {
+impl<C: CapabilityKind> MergedRule<C> {
     fn add(&mut self, rule: &Rule<C>) {
         self.deny |= rule.deny;
         for capability in &rule.capabilities {
             self.capabilities.insert(*capability);
-            self.capabilities.extend(capability.includes());
+            self.capabilities.extend(capability.implied());
         }
     }
     fn has(&self, capability: C) -> bool {
@@ -41,20 +41,20 @@ impl<C: Kind> Granted<C> {
     }
 }
 
-type ByLabel<C> = BTreeMap<String, Granted<C>>;
+type ByLabel<C> = BTreeMap<String, MergedRule<C>>;
 
-fn merge<C: Kind>(merged: &mut ByLabel<C>, rule: &Rule<C>) {
+fn merge<C: CapabilityKind>(merged: &mut ByLabel<C>, rule: &Rule<C>) {
     merged.entry(rule.label.clone()).or_default().add(rule);
 }
 
-fn literals(pattern: &str) -> usize {
+fn literal_count(pattern: &str) -> usize {
     pattern.bytes().filter(|byte| *byte != b'*').count()
 }
 
-fn closest<'a, C>(rules: &'a ByLabel<C>, name: &str) -> Option<&'a Granted<C>> {
+fn best_match<'a, C>(rules: &'a ByLabel<C>, name: &str) -> Option<&'a MergedRule<C>> {
     rules.get(name).or_else(|| {
         let matching = rules.iter().filter(|(pattern, _)| glob(pattern, name));
-        matching.max_by_key(|(pattern, _)| literals(pattern)).map(|(_, granted)| granted)
+        matching.max_by_key(|(pattern, _)| literal_count(pattern)).map(|(_, granted)| granted)
     })
 }
 
@@ -69,11 +69,11 @@ pub struct Acl {
     node_pools: ByLabel<PoolCapability>,
     host_volumes: ByLabel<VolumeCapability>,
     kv: ByLabel<Level>,
-    agent: Granted<Level>,
-    node: Granted<Level>,
-    plugin: Granted<Level>,
-    operator: Granted<Level>,
-    operator_capabilities: Granted<OperatorCapability>,
+    agent: MergedRule<Level>,
+    node: MergedRule<Level>,
+    plugin: MergedRule<Level>,
+    operator: MergedRule<Level>,
+    operator_capabilities: MergedRule<OperatorCapability>,
 }
 
 impl Acl {
@@ -100,10 +100,10 @@ impl Acl {
     }
 
     fn add(&mut self, policy: &Policy) {
-        for namespace in &policy.namespaces {
-            merge(&mut self.namespaces, &namespace.rule);
+        for namespace in &policy.parse_namespace_rules {
+            merge(&mut self.namespaces, &namespace.parse_rule);
             for path in &namespace.variables {
-                merge(self.variables.entry(namespace.rule.label.clone()).or_default(), path);
+                merge(self.variables.entry(namespace.parse_rule.label.clone()).or_default(), path);
             }
         }
         policy.node_pools.iter().for_each(|rule| merge(&mut self.node_pools, rule));
@@ -115,7 +115,7 @@ impl Acl {
         for rule in &policy.operator {
             self.operator_capabilities.add(rule);
             self.operator.deny |= rule.deny;
-            self.operator.capabilities.extend(Level::of_policy(&rule.policy));
+            self.operator.capabilities.extend(Level::from_policy(&rule.policy));
         }
     }
 
@@ -131,19 +131,19 @@ impl Acl {
 
     /// Whether the caller has a capability in a namespace.
     pub fn allows_namespace(&self, namespace: &str, capability: Capability) -> bool {
-        self.management || closest(&self.namespaces, namespace).is_some_and(|granted| granted.has(capability))
+        self.management || best_match(&self.namespaces, namespace).is_some_and(|granted| granted.has(capability))
     }
 
     /// Whether any rule grants the capability, so that a list over all namespaces may be non-empty.
-    pub fn allows_in_some_namespace(&self, capability: Capability) -> bool {
+    pub fn allows_in_any_namespace(&self, capability: Capability) -> bool {
         self.management || self.namespaces.values().any(|granted| granted.has(capability))
     }
 
     /// Whether the caller may see a namespace: it has a capability there, or a rule for its variables.
-    pub fn allows_seeing_namespace(&self, namespace: &str) -> bool {
-        match closest(&self.namespaces, namespace) {
+    pub fn is_namespace_visible(&self, namespace: &str) -> bool {
+        match best_match(&self.namespaces, namespace) {
             Some(granted) if granted.deny => false,
-            granted => granted.is_some_and(Granted::has_any) || self.allows_some_variable(namespace),
+            granted => granted.is_some_and(MergedRule::has_any) || self.allows_any_variable(namespace),
         }
     }
 
@@ -160,36 +160,36 @@ impl Acl {
         if let Some(granted) = self.variables.get(namespace).and_then(|paths| paths.get(path)) {
             return granted.has(capability);
         }
-        if capability <= VariableCapability::Read && self.is_own_variable(namespace, path) {
+        if capability <= VariableCapability::Read && self.is_workload_variable(namespace, path) {
             return true;
         }
         let in_namespace = self.variables.iter().filter(|(pattern, _)| glob(pattern, namespace));
-        let rules = in_namespace.flat_map(|(outer, paths)| {
+        let rules = in_namespace.flat_map(|(namespace_pattern, paths)| {
             let matching = paths.iter().filter(|(pattern, _)| glob(pattern, path));
-            matching.map(|(pattern, granted)| (literals(outer) + literals(pattern), granted))
+            matching.map(|(pattern, granted)| (literal_count(namespace_pattern) + literal_count(pattern), granted))
         });
         rules.max_by_key(|(literals, _)| *literals).is_some_and(|(_, granted)| granted.has(capability))
     }
 
     /// Whether the caller may list any variable of the namespace; `*` means any namespace.
-    pub fn allows_some_variable(&self, namespace: &str) -> bool {
+    pub fn allows_any_variable(&self, namespace: &str) -> bool {
         self.management
             || self.workload.as_ref().is_some_and(|workload| namespace == "*" || workload.namespace == namespace)
-            || self.variable_rules(namespace).any(Granted::has_any)
+            || self.variable_rules(namespace).any(MergedRule::has_any)
     }
 
     /// Whether some rule lets the caller write a variable of the namespace; `*` stands for any namespace.
-    pub fn allows_writing_some_variable(&self, namespace: &str) -> bool {
+    pub fn allows_writing_any_variable(&self, namespace: &str) -> bool {
         self.management || self.variable_rules(namespace).any(|granted| granted.has(VariableCapability::Write))
     }
 
-    fn variable_rules(&self, namespace: &str) -> impl Iterator<Item = &Granted<VariableCapability>> {
+    fn variable_rules(&self, namespace: &str) -> impl Iterator<Item = &MergedRule<VariableCapability>> {
         let rules = self.variables.iter().filter(move |(pattern, _)| namespace == "*" || glob(pattern, namespace));
         rules.flat_map(|(_, paths)| paths.values())
     }
 
     /// Whether the path is `nomad/jobs`, alone or followed by the workload's job, group and task.
-    fn is_own_variable(&self, namespace: &str, path: &str) -> bool {
+    fn is_workload_variable(&self, namespace: &str, path: &str) -> bool {
         let Some(workload) = self.workload.as_ref().filter(|workload| workload.namespace == namespace) else {
             return false;
         };
@@ -205,43 +205,43 @@ impl Acl {
 
     /// Whether the caller has a level on a key of the KV store.
     pub fn allows_kv(&self, key: &str, level: Level) -> bool {
-        self.management || closest(&self.kv, key).is_some_and(|granted| granted.has(level))
+        self.management || best_match(&self.kv, key).is_some_and(|granted| granted.has(level))
     }
 
     /// Whether the caller may write every key with a prefix, existing or not: one glob grants them all, and no more
     /// specific rule excludes one.
     pub fn allows_kv_tree_write(&self, prefix: &str) -> bool {
         let covering = self.kv.iter().filter(|(pattern, _)| pattern.ends_with('*') && glob(pattern, prefix));
-        let Some((pattern, granted)) = covering.max_by_key(|(pattern, _)| literals(pattern)) else {
+        let Some((pattern, granted)) = covering.max_by_key(|(pattern, _)| literal_count(pattern)) else {
             return self.management;
         };
         let may_override = |other: &str| match other.split_once('*') {
             None => other.starts_with(prefix),
             Some((head, _)) => {
-                literals(other) >= literals(pattern) && (head.starts_with(prefix) || prefix.starts_with(head))
+                literal_count(other) >= literal_count(pattern) && (head.starts_with(prefix) || prefix.starts_with(head))
             }
         };
         granted.has(Level::Write) && self.kv.iter().all(|(other, rule)| rule.has(Level::Write) || !may_override(other))
     }
 
     /// Whether some `kv` rule grants anything.
-    pub fn allows_some_kv(&self) -> bool {
-        self.management || self.kv.values().any(Granted::has_any)
+    pub fn allows_any_kv(&self) -> bool {
+        self.management || self.kv.values().any(MergedRule::has_any)
     }
 
     /// Whether the caller has a capability on a node pool.
     pub fn allows_node_pool(&self, pool: &str, capability: PoolCapability) -> bool {
-        self.management || closest(&self.node_pools, pool).is_some_and(|granted| granted.has(capability))
+        self.management || best_match(&self.node_pools, pool).is_some_and(|granted| granted.has(capability))
     }
 
     /// Whether some `node_pool` rule grants anything.
-    pub fn allows_some_node_pool(&self) -> bool {
-        self.management || self.node_pools.values().any(Granted::has_any)
+    pub fn allows_any_node_pool(&self) -> bool {
+        self.management || self.node_pools.values().any(MergedRule::has_any)
     }
 
     /// Whether a job of the caller may mount a host volume.
     pub fn allows_host_volume(&self, name: &str, capability: VolumeCapability) -> bool {
-        self.management || closest(&self.host_volumes, name).is_some_and(|granted| granted.has(capability))
+        self.management || best_match(&self.host_volumes, name).is_some_and(|granted| granted.has(capability))
     }
 
     /// Whether the `node` rule grants a level.
@@ -290,20 +290,20 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_label_alone_applies_and_deny_wins_within_it() {
+    fn only_the_best_matching_label_applies_and_deny_wins_within_it() {
         let first = namespace("*", "write") + &namespace("prod-*", "read") + &namespace("prod-db", "write");
         let acl = Acl::compile(&grant(&[&first, &namespace("prod-db", "deny")]));
         assert!(acl.allows_namespace("dev", SubmitJob) && acl.allows_namespace("dev", PurgeJob));
         assert!(acl.allows_namespace("prod-web", ReadJob) && !acl.allows_namespace("prod-web", SubmitJob));
-        assert!(!acl.allows_namespace("prod-db", ListJobs) && !acl.allows_seeing_namespace("prod-db"));
+        assert!(!acl.allows_namespace("prod-db", ListJobs) && !acl.is_namespace_visible("prod-db"));
         assert!(!acl.allows_variable("dev", "a", Read) && !acl.allows_node(Level::Read));
     }
 
     #[test]
     fn a_refused_grant_or_an_unreadable_policy_allows_nothing() {
-        let all = namespace("*", "write");
-        let refused = Grant { refusal: Some(TokenRefusal::Expired), management: true, ..grant(&[&all]) };
-        for grant in [refused, grant(&[&all, "future { policy = \"deny\" }"])] {
+        let allow_all = namespace("*", "write");
+        let refused = Grant { refusal: Some(TokenRefusal::Expired), management: true, ..grant(&[&allow_all]) };
+        for grant in [refused, grant(&[&allow_all, "future { policy = \"deny\" }"])] {
             assert!(!Acl::compile(&grant).allows_namespace("default", ReadJob));
         }
     }
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_may_be_deleted_only_if_no_key_below_it_is_protected() {
+    fn kv_tree_write_requires_write_on_every_key_below_the_prefix() {
         let acl = Acl::compile(&grant(&["kv \"app/*\" { policy = \"write\" }\nkv \"app/db/*\" { policy = \"read\" }"]));
         assert!(acl.allows_kv("app/db/host", Level::Read) && !acl.allows_kv("app/db/host", Level::Write));
         assert!(acl.allows_kv_tree_write("app/web/"));

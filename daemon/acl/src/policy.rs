@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use nomadd_hcl::data::{self, Entry, Node, Position};
 
 use crate::capability::{
-    Capability, Kind, Level, OperatorCapability, PoolCapability, SentinelCapability, VariableCapability,
+    Capability, CapabilityKind, Level, OperatorCapability, PoolCapability, SentinelCapability, VariableCapability,
     VolumeCapability,
 };
 
 /// The maximum size of a policy's rules, in bytes.
 pub const MAX_POLICY_BYTES: usize = data::MAX_FILE_BYTES;
-const BLOCKS: &str = "namespace, node_pool, host_volume, kv, agent, node, operator, plugin, quota, sentinel";
+const BLOCK_NAMES: &str = "namespace, node_pool, host_volume, kv, agent, node, operator, plugin, quota, sentinel";
 
 type Block = BTreeMap<String, Entry>;
 /// A block with its label and its position.
-type Labelled<'a> = (Option<&'a str>, &'a Position, &'a Block);
+type LabelledBlock<'a> = (Option<&'a str>, &'a Position, &'a Block);
 
 /// An error in a policy's rules.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("Failed to parse ACL Policy: {}{message}", position(*.line, *.column))]
+#[error("Failed to parse ACL Policy: {}{message}", position_prefix(*.line, *.column))]
 pub struct PolicyError {
     /// The line, starting at 1; 0 if unknown.
     pub line: usize,
@@ -29,11 +29,11 @@ pub struct PolicyError {
     pub message: String,
 }
 
-fn position(line: usize, column: usize) -> String {
+fn position_prefix(line: usize, column: usize) -> String {
     if line == 0 { String::new() } else { format!("line {line}, column {column}: ") }
 }
 
-fn error(position: &Position, message: String) -> PolicyError {
+fn error_at(position: &Position, message: String) -> PolicyError {
     PolicyError { line: position.line, column: position.column, message }
 }
 
@@ -52,14 +52,14 @@ pub(crate) struct Rule<C> {
 /// A `namespace` block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamespaceRule {
-    pub rule: Rule<Capability>,
+    pub parse_rule: Rule<Capability>,
     pub variables: Vec<Rule<VariableCapability>>,
 }
 
 /// The parsed rules of a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    pub(crate) namespaces: Vec<NamespaceRule>,
+    pub(crate) parse_namespace_rules: Vec<NamespaceRule>,
     pub(crate) node_pools: Vec<Rule<PoolCapability>>,
     pub(crate) host_volumes: Vec<Rule<VolumeCapability>>,
     pub(crate) kv: Vec<Rule<Level>>,
@@ -77,25 +77,33 @@ impl Policy {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let root = data::parse("policy", text).map_err(|problem| error(&problem.position, problem.message))?;
+        let root = data::parse("policy", text).map_err(|problem| error_at(&problem.position, problem.message))?;
         let mut policy = Self::default();
         for (name, entry) in &root {
             match name.as_str() {
-                "namespace" => policy.namespaces = namespaces(entry)?,
-                "node_pool" => policy.node_pools = named_rules(name, entry)?,
-                "host_volume" => policy.host_volumes = named_rules(name, entry)?,
-                "kv" => policy.kv = path_rules(name, entry)?,
-                "agent" => policy.agent = read_or_write(name, entry)?,
-                "node" => policy.node = read_or_write(name, entry)?,
-                "quota" => policy.quota = read_or_write(name, entry)?,
-                "plugin" => policy.plugin = plain_rules(name, entry)?,
-                "operator" => policy.operator = plain_rules(name, entry)?,
-                "sentinel" => policy.sentinel = plain_rules(name, entry)?,
-                _ => return Err(error(&entry.position, format!("unknown block {name:?}; the blocks are {BLOCKS}"))),
+                "namespace" => policy.parse_namespace_rules = parse_namespace_rules(entry)?,
+                "node_pool" => policy.node_pools = parse_named_rules(name, entry)?,
+                "host_volume" => policy.host_volumes = parse_named_rules(name, entry)?,
+                "kv" => policy.kv = parse_path_rules(name, entry)?,
+                "agent" => policy.agent = parse_read_write_rules(name, entry)?,
+                "node" => policy.node = parse_read_write_rules(name, entry)?,
+                "quota" => policy.quota = parse_read_write_rules(name, entry)?,
+                "plugin" => policy.plugin = parse_unlabelled_rules(name, entry)?,
+                "operator" => policy.operator = parse_unlabelled_rules(name, entry)?,
+                "sentinel" => policy.sentinel = parse_unlabelled_rules(name, entry)?,
+                _ => {
+                    return Err(error_at(
+                        &entry.position,
+                        format!("unknown block {name:?}; the blocks are {BLOCK_NAMES}"),
+                    ));
+                }
             }
         }
         if policy == Self::default() {
-            return Err(error(&Position::default(), format!("the policy has no rules; its blocks can be {BLOCKS}")));
+            return Err(error_at(
+                &Position::default(),
+                format!("the policy has no rules; its blocks can be {BLOCK_NAMES}"),
+            ));
         }
         Ok(policy)
     }
@@ -108,12 +116,12 @@ fn blocks<'a>(name: &str, entry: &'a Entry) -> Result<Vec<(&'a Position, &'a Blo
         Node::List(entries) => {
             Ok(entries.iter().map(|entry| blocks(name, entry)).collect::<Result<Vec<_>, _>>()?.concat())
         }
-        other => Err(error(&entry.position, format!("{name} must be a block, not {}", other.word()))),
+        other => Err(error_at(&entry.position, format!("{name} must be a block, not {}", other.type_name()))),
     }
 }
 
 /// The blocks of an entry with their labels. A block that has `policy` or `capabilities` itself has no label.
-fn labelled<'a>(name: &str, entry: &'a Entry) -> Result<Vec<Labelled<'a>>, PolicyError> {
+fn labelled_blocks<'a>(name: &str, entry: &'a Entry) -> Result<Vec<LabelledBlock<'a>>, PolicyError> {
     let mut found = Vec::new();
     for (position, outer) in blocks(name, entry)? {
         let has_paths = |entry: &Entry| matches!(&entry.node, Node::Block(block) if block.contains_key("path"));
@@ -130,76 +138,80 @@ fn labelled<'a>(name: &str, entry: &'a Entry) -> Result<Vec<Labelled<'a>>, Polic
     Ok(found)
 }
 
-fn namespaces(entry: &Entry) -> Result<Vec<NamespaceRule>, PolicyError> {
+fn parse_namespace_rules(entry: &Entry) -> Result<Vec<NamespaceRule>, PolicyError> {
     let mut rules = Vec::new();
-    for (label, position, block) in labelled("namespace", entry)? {
-        let label = valid_name("namespace", label.unwrap_or("default"), position)?;
+    for (label, position, block) in labelled_blocks("namespace", entry)? {
+        let label = validate_name("namespace", label.unwrap_or("default"), position)?;
         let mut variables = Vec::new();
         if let Some(entry) = block.get("variables") {
             for (key, paths) in blocks("variables", entry)?.into_iter().flat_map(|(_, block)| block) {
                 if key != "path" {
-                    return Err(error(
+                    return Err(error_at(
                         &paths.position,
                         format!("unknown key {key:?} in variables; it has path blocks"),
                     ));
                 }
-                variables.extend(path_rules(key, paths)?);
+                variables.extend(parse_path_rules(key, paths)?);
             }
             if variables.is_empty() {
-                return Err(error(&entry.position, "the variables block needs at least one path block".into()));
+                return Err(error_at(&entry.position, "the variables block needs at least one path block".into()));
             }
         }
-        rules.push(NamespaceRule { rule: rule("namespace", label, block)?, variables });
+        rules.push(NamespaceRule { parse_rule: parse_rule("namespace", label, block)?, variables });
     }
     Ok(rules)
 }
 
-fn valid_name<'a>(name: &str, label: &'a str, position: &Position) -> Result<&'a str, PolicyError> {
+fn validate_name<'a>(name: &str, label: &'a str, position: &Position) -> Result<&'a str, PolicyError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'*');
     if (1..=128).contains(&label.len()) && label.bytes().all(is_allowed) {
         return Ok(label);
     }
-    Err(error(
+    Err(error_at(
         position,
         format!("invalid {name} name {label:?}: use 1 to 128 letters, digits, dashes, underscores, dots and *"),
     ))
 }
 
-fn missing_label(name: &str, position: &Position) -> PolicyError {
-    error(position, format!("{name} needs a label, as in {name} \"*\" {{ … }}"))
+fn missing_label_error(name: &str, position: &Position) -> PolicyError {
+    error_at(position, format!("{name} needs a label, as in {name} \"*\" {{ … }}"))
 }
 
-fn named_rules<C: Kind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
+fn parse_named_rules<C: CapabilityKind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
     let parse = |(label, position, block): (Option<&str>, &Position, &Block)| {
-        rule(name, valid_name(name, label.ok_or_else(|| missing_label(name, position))?, position)?, block)
+        parse_rule(
+            name,
+            validate_name(name, label.ok_or_else(|| missing_label_error(name, position))?, position)?,
+            block,
+        )
     };
-    labelled(name, entry)?.into_iter().map(parse).collect()
+    labelled_blocks(name, entry)?.into_iter().map(parse).collect()
 }
 
-fn path_rules<C: Kind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
+fn parse_path_rules<C: CapabilityKind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
     let parse = |(label, position, block): (Option<&str>, &Position, &Block)| match label {
-        None | Some("") => Err(missing_label(name, position)),
+        None | Some("") => Err(missing_label_error(name, position)),
         Some(path) if path.starts_with('/') => {
-            Err(error(position, format!("{name} {path:?} must not start with a slash")))
+            Err(error_at(position, format!("{name} {path:?} must not start with a slash")))
         }
-        Some(path) => rule(name, path, block),
+        Some(path) => parse_rule(name, path, block),
     };
-    labelled(name, entry)?.into_iter().map(parse).collect()
+    labelled_blocks(name, entry)?.into_iter().map(parse).collect()
 }
 
-fn plain_rules<C: Kind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
-    blocks(name, entry)?.into_iter().map(|(_, block)| rule(name, "", block)).collect()
+fn parse_unlabelled_rules<C: CapabilityKind>(name: &str, entry: &Entry) -> Result<Vec<Rule<C>>, PolicyError> {
+    blocks(name, entry)?.into_iter().map(|(_, block)| parse_rule(name, "", block)).collect()
 }
 
-fn read_or_write(name: &str, entry: &Entry) -> Result<Vec<Rule<Level>>, PolicyError> {
-    let rules: Vec<Rule<Level>> = plain_rules(name, entry)?;
+fn parse_read_write_rules(name: &str, entry: &Entry) -> Result<Vec<Rule<Level>>, PolicyError> {
+    let rules: Vec<Rule<Level>> = parse_unlabelled_rules(name, entry)?;
     if rules.iter().any(|rule| matches!(rule.policy.as_str(), "" | "list")) {
-        return Err(error(&entry.position, format!("the policy of {name} must be one of deny, read, write")));
+        return Err(error_at(&entry.position, format!("the policy of {name} must be one of deny, read, write")));
     }
     Ok(rules)
 }
 
-fn rule<C: Kind>(name: &str, label: &str, block: &Block) -> Result<Rule<C>, PolicyError> {
+fn parse_rule<C: CapabilityKind>(name: &str, label: &str, block: &Block) -> Result<Rule<C>, PolicyError> {
     let mut rule = Rule { label: label.to_owned(), policy: String::new(), capabilities: Vec::new(), deny: false };
     for (key, entry) in block {
         match (key.as_str(), &entry.node) {
@@ -208,32 +220,32 @@ fn rule<C: Kind>(name: &str, label: &str, block: &Block) -> Result<Rule<C>, Poli
                 if policy == "deny" {
                     rule.deny = true;
                 } else if C::POLICIES.contains(&policy.as_str()) {
-                    rule.capabilities.extend(C::of_policy(policy));
+                    rule.capabilities.extend(C::from_policy(policy));
                 } else {
-                    let known = C::POLICIES.join(", ");
-                    return Err(error(
+                    let valid_values = C::POLICIES.join(", ");
+                    return Err(error_at(
                         &entry.position,
-                        format!("invalid {name} policy {policy:?}; use one of deny, {known}"),
+                        format!("invalid {name} policy {policy:?}; use one of deny, {valid_values}"),
                     ));
                 }
                 rule.policy.clone_from(policy);
             }
-            ("capabilities", Node::List(entries)) if !C::NAMED.is_empty() => {
+            ("capabilities", Node::List(entries)) if !C::CAPABILITIES.is_empty() => {
                 for entry in entries {
-                    match capability(name, entry)? {
+                    match parse_capability(name, entry)? {
                         Some(capability) => rule.capabilities.push(capability),
                         None => rule.deny = true,
                     }
                 }
             }
             _ => {
-                let keys = match (C::POLICIES.is_empty(), C::NAMED.is_empty()) {
+                let keys = match (C::POLICIES.is_empty(), C::CAPABILITIES.is_empty()) {
                     (true, _) => "capabilities = […]",
                     (_, true) => "policy = \"…\"",
                     _ => "policy = \"…\" and capabilities = […]",
                 };
-                let found = entry.node.word();
-                return Err(error(
+                let found = entry.node.type_name();
+                return Err(error_at(
                     &entry.position,
                     format!("unexpected {key:?} ({found}) in {name}, which takes {keys}"),
                 ));
@@ -244,7 +256,7 @@ fn rule<C: Kind>(name: &str, label: &str, block: &Block) -> Result<Rule<C>, Poli
 }
 
 /// One element of `capabilities`; `None` is `deny`.
-fn capability<C: Kind>(name: &str, entry: &Entry) -> Result<Option<C>, PolicyError> {
+fn parse_capability<C: CapabilityKind>(name: &str, entry: &Entry) -> Result<Option<C>, PolicyError> {
     match &entry.node {
         Node::Text(text) if text == "deny" => return Ok(None),
         Node::Text(text) => {
@@ -254,9 +266,12 @@ fn capability<C: Kind>(name: &str, entry: &Entry) -> Result<Option<C>, PolicyErr
         }
         _ => {}
     }
-    let known: Vec<String> = C::NAMED.iter().map(ToString::to_string).collect();
-    let shown = entry.node.shown();
-    Err(error(&entry.position, format!("invalid {name} capability {shown}; use one of deny, {}", known.join(", "))))
+    let valid_values: Vec<String> = C::CAPABILITIES.iter().map(ToString::to_string).collect();
+    let actual = entry.node.describe();
+    Err(error_at(
+        &entry.position,
+        format!("invalid {name} capability {actual}; use one of deny, {}", valid_values.join(", ")),
+    ))
 }
 
 #[cfg(test)]
@@ -264,29 +279,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hcl_and_json_give_the_same_rules_however_the_file_was_saved() {
+    fn hcl_json_crlf_and_bom_parse_to_the_same_rules() {
         let hcl = "namespace \"a\" {\n policy = \"read\"\n variables {\n path \"x/*\" {\n capabilities = [\"read\"]\n }\n }\n}\nnode {\n policy = \"write\"\n}\n";
         let json = r#"{"namespace": {"a": {"policy": "read", "variables": {"path": {"x/*": {"capabilities": ["read"]}}}}}, "node": {"policy": "write"}}"#;
         let expected = Policy::parse(hcl).unwrap();
-        assert_eq!(expected.namespaces[0].variables[0].label, "x/*");
+        assert_eq!(expected.parse_namespace_rules[0].variables[0].label, "x/*");
         for text in [json.to_owned(), hcl.replace('\n', "\r\n"), format!("\u{feff}{hcl}")] {
             assert_eq!(Policy::parse(&text).unwrap(), expected, "{text}");
         }
     }
 
     #[test]
-    fn empty_rules_are_a_policy_that_grants_nothing() {
+    fn empty_text_is_an_empty_policy() {
         assert_eq!(Policy::parse("").unwrap(), Policy::default());
     }
 
     #[test]
     fn a_namespace_block_without_a_label_is_for_the_default_namespace() {
         let policy = Policy::parse("namespace { policy = \"read\" }").unwrap();
-        assert_eq!(policy.namespaces[0].rule.label, "default");
+        assert_eq!(policy.parse_namespace_rules[0].parse_rule.label, "default");
     }
 
     #[test]
-    fn errors_name_the_place_and_the_cause() {
+    fn errors_report_the_line_and_the_cause() {
         for (text, line, cause) in [
             ("node {\n policy = \"reed\"\n}", 2, "\"reed\""),
             ("\nnamespaces \"a\" {}", 2, "unknown block"),

@@ -21,24 +21,24 @@ pub(crate) fn check(job: &Job, existing: Option<&Job>) -> Problems {
             !job.kind.is_batch(),
             "Parameterized job can only be used with \"batch\" or \"sysbatch\" scheduler",
         );
-        problems.extend(parameterized(config));
+        problems.extend(check_parameterized(config));
     }
     let Some(existing) = existing else { return problems };
-    for (what, was, is) in [
+    for (feature, was_set, is_set) in [
         ("periodic", existing.periodic.is_some(), job.periodic.is_some()),
         ("parameterized", existing.parameterized_job.is_some(), job.parameterized_job.is_some()),
     ] {
-        if was != is {
-            let (from, to) = if was { ("", "non-") } else { ("non-", "") };
+        if was_set != is_set {
+            let (from, to) = if was_set { ("", "non-") } else { ("non-", "") };
             problems.push(format!(
-                "cannot update {from}{what} job to being {to}{what}: give this one another ID, or remove the old one first (nomadctl job stop -purge)"
+                "cannot update {from}{feature} job to being {to}{feature}: give this one another ID, or remove the old one first (nomadctl job stop -purge)"
             ));
         }
     }
     problems
 }
 
-fn parameterized(
+fn check_parameterized(
     ParameterizedJobConfig { payload, meta_required, meta_optional }: &ParameterizedJobConfig,
 ) -> Problems {
     let mut problems = Problems::default();
@@ -46,12 +46,12 @@ fn parameterized(
         problems.push(format!("Unknown payload requirement: {payload:?}; use optional, required or forbidden"));
     }
     let optional: std::collections::BTreeSet<&String> = meta_optional.iter().flatten().collect();
-    let both: Vec<&str> =
+    let overlap: Vec<&str> =
         meta_required.iter().flatten().filter(|key| optional.contains(key)).map(String::as_str).collect();
-    if !both.is_empty() {
+    if !overlap.is_empty() {
         problems.push(format!(
             "Required and optional meta keys should be disjoint. Following keys exist in both: [{}]",
-            both.join(" ")
+            overlap.join(" ")
         ));
     }
     problems

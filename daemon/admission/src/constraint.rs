@@ -17,12 +17,12 @@ const MAX_PATTERN_BYTES: usize = 10_000;
 pub(crate) fn check_patterns(job: &Job) -> Result<(), String> {
     let groups = || job.task_groups.iter();
     let tasks = || groups().flat_map(|group| &group.tasks);
-    let of_job = patterns(&job.constraints, &job.affinities) * job.task_groups.len().max(1);
-    let of_groups: usize = groups().map(|group| patterns(&group.constraints, &group.affinities)).sum();
-    let of_tasks: usize = tasks().map(|task| patterns(&task.constraints, &task.affinities)).sum();
+    let job_bytes = pattern_bytes(&job.constraints, &job.affinities) * job.task_groups.len().max(1);
+    let group_bytes: usize = groups().map(|group| pattern_bytes(&group.constraints, &group.affinities)).sum();
+    let task_bytes: usize = tasks().map(|task| pattern_bytes(&task.constraints, &task.affinities)).sum();
     let devices = tasks().flat_map(|task| &task.resources.devices);
-    let of_devices: usize = devices.map(|device| patterns(&device.constraints, &device.affinities)).sum();
-    match of_job + of_groups + of_tasks + of_devices {
+    let device_bytes: usize = devices.map(|device| pattern_bytes(&device.constraints, &device.affinities)).sum();
+    match job_bytes + group_bytes + task_bytes + device_bytes {
         0..=MAX_PATTERN_BYTES => Ok(()),
         length => Err(format!(
             "the regular expressions of constraints and affinities total {length} bytes, with job-level ones counted once per group; the limit is {MAX_PATTERN_BYTES}"
@@ -31,22 +31,22 @@ pub(crate) fn check_patterns(job: &Job) -> Result<(), String> {
 }
 
 /// The total size of the regular expressions, in bytes.
-fn patterns(constraints: &[Constraint], affinities: &[Affinity]) -> usize {
-    let constraints = constraints.iter().map(|each| (&each.operand, &each.r_target));
-    let affinities = affinities.iter().map(|each| (&each.operand, &each.r_target));
+fn pattern_bytes(constraints: &[Constraint], affinities: &[Affinity]) -> usize {
+    let constraints = constraints.iter().map(|item| (&item.operand, &item.r_target));
+    let affinities = affinities.iter().map(|item| (&item.operand, &item.r_target));
     let patterns = constraints.chain(affinities).filter(|(operand, _)| *operand == "regexp");
     patterns.map(|(_, pattern)| pattern.len()).sum()
 }
 
-pub(crate) fn constraints(constraints: &[Constraint]) -> Problems {
+pub(crate) fn check_constraints(constraints: &[Constraint]) -> Problems {
     let mut problems = Problems::default();
-    for (index, each) in constraints.iter().enumerate() {
-        problems.nest(format_args!("Constraint {} validation failed", index + 1), constraint(each));
+    for (index, item) in constraints.iter().enumerate() {
+        problems.push_nested(format_args!("Constraint {} validation failed", index + 1), check_constraint(item));
     }
     problems
 }
 
-fn constraint(constraint: &Constraint) -> Problems {
+fn check_constraint(constraint: &Constraint) -> Problems {
     let Constraint { l_target, r_target, operand } = constraint;
     let mut problems = Problems::default();
     let mut needs_left = true;
@@ -57,17 +57,17 @@ fn constraint(constraint: &Constraint) -> Problems {
             problems.push_if(r_target.is_empty(), "Set contains constraint requires an RTarget");
         }
         "regexp" => {
-            if let Err(error) = operand::regexp(r_target) {
+            if let Err(error) = operand::check_regexp(r_target) {
                 problems.push(format!("Regular expression failed to compile: {error}"));
             }
         }
         "version" => {
-            if let Err(error) = operand::version(r_target) {
+            if let Err(error) = operand::check_version(r_target) {
                 problems.push(format!("Version constraint is invalid: {error}"));
             }
         }
         "semver" => {
-            if let Err(error) = operand::semver(r_target) {
+            if let Err(error) = operand::check_semver(r_target) {
                 problems.push(format!("Semver constraint is invalid: {error}"));
             }
         }
@@ -98,19 +98,19 @@ fn constraint(constraint: &Constraint) -> Problems {
     problems
 }
 
-pub(crate) fn affinities(affinities: &[Affinity], kind: JobType) -> Problems {
+pub(crate) fn check_affinities(affinities: &[Affinity], kind: JobType) -> Problems {
     let mut problems = Problems::default();
     if kind == JobType::System {
         problems.push_if(!affinities.is_empty(), "System jobs may not have an affinity block");
         return problems;
     }
-    for (index, each) in affinities.iter().enumerate() {
-        problems.nest(format_args!("Affinity {} validation failed", index + 1), affinity(each));
+    for (index, item) in affinities.iter().enumerate() {
+        problems.push_nested(format_args!("Affinity {} validation failed", index + 1), check_affinity(item));
     }
     problems
 }
 
-fn affinity(affinity: &Affinity) -> Problems {
+fn check_affinity(affinity: &Affinity) -> Problems {
     let Affinity { l_target, operand, r_target, weight } = affinity;
     let mut problems = Problems::default();
     match operand.as_str() {
@@ -119,17 +119,17 @@ fn affinity(affinity: &Affinity) -> Problems {
             problems.push_if(r_target.is_empty(), "Set contains operators require an RTarget");
         }
         "regexp" => {
-            if let Err(error) = operand::regexp(r_target) {
+            if let Err(error) = operand::check_regexp(r_target) {
                 problems.push(format!("Regular expression failed to compile: {error}"));
             }
         }
         "version" => {
-            if let Err(error) = operand::version(r_target) {
+            if let Err(error) = operand::check_version(r_target) {
                 problems.push(format!("Version affinity is invalid: {error}"));
             }
         }
         "semver" => {
-            if let Err(error) = operand::semver(r_target) {
+            if let Err(error) = operand::check_semver(r_target) {
                 problems.push(format!("Semver affinity is invalid: {error}"));
             }
         }
@@ -146,19 +146,19 @@ fn affinity(affinity: &Affinity) -> Problems {
     problems
 }
 
-pub(crate) fn spreads(spreads: &[Spread], kind: JobType) -> Problems {
+pub(crate) fn check_spreads(spreads: &[Spread], kind: JobType) -> Problems {
     let mut problems = Problems::default();
     if kind == JobType::System {
         problems.push_if(!spreads.is_empty(), "System jobs may not have a spread block");
         return problems;
     }
-    for (index, each) in spreads.iter().enumerate() {
-        problems.nest(format_args!("Spread {} validation failed", index + 1), spread(each));
+    for (index, item) in spreads.iter().enumerate() {
+        problems.push_nested(format_args!("Spread {} validation failed", index + 1), check_spread(item));
     }
     problems
 }
 
-fn spread(spread: &Spread) -> Problems {
+fn check_spread(spread: &Spread) -> Problems {
     let Spread { attribute, spread_target, weight } = spread;
     let mut problems = Problems::default();
     problems.push_if(attribute.is_empty(), "Missing spread attribute");
@@ -184,9 +184,9 @@ fn spread(spread: &Spread) -> Problems {
 mod tests {
     use super::*;
 
-    fn of(l_target: &str, operand: &str, r_target: &str) -> Vec<String> {
+    fn constraint_errors(l_target: &str, operand: &str, r_target: &str) -> Vec<String> {
         let (l_target, operand, r_target) = (l_target.into(), operand.into(), r_target.into());
-        constraint(&Constraint { l_target, r_target, operand }).into_texts()
+        check_constraint(&Constraint { l_target, r_target, operand }).into_messages()
     }
 
     #[test]
@@ -205,7 +205,7 @@ mod tests {
             ("a", "distinct_property", "0", &["Distinct Property must have an allowed count of 1 or greater: 0 < 1"]),
             ("a", "like", "b", &["Unknown constraint type \"like\""]),
         ] {
-            assert_eq!(of(left, operator, right), expected, "{left} {operator} {right}");
+            assert_eq!(constraint_errors(left, operator, right), expected, "{left} {operator} {right}");
         }
         for (operator, right, start) in [
             ("regexp", "(", "Regular expression failed to compile: "),
@@ -213,23 +213,24 @@ mod tests {
             ("version", "soon", "Version constraint is invalid: "),
             ("semver", "~> 1", "Semver constraint is invalid: "),
         ] {
-            let texts = of("a", operator, right);
-            assert!(texts.len() == 1 && texts[0].starts_with(start), "{operator} {right}: {texts:?}");
+            let errors = constraint_errors("a", operator, right);
+            assert!(errors.len() == 1 && errors[0].starts_with(start), "{operator} {right}: {errors:?}");
         }
     }
 
     #[test]
-    fn weights_and_percentages_have_bounds() {
+    fn weights_and_percentages_are_range_checked() {
         let preference = Affinity { l_target: "a".into(), operand: "=".into(), r_target: "b".into(), weight: 0 };
-        assert_eq!(affinity(&preference).into_texts(), ["Affinity weight cannot be zero"]);
+        assert_eq!(check_affinity(&preference).into_messages(), ["Affinity weight cannot be zero"]);
         assert_eq!(
-            affinity(&Affinity { weight: 101, ..preference }).into_texts(),
+            check_affinity(&Affinity { weight: 101, ..preference }).into_messages(),
             ["Affinity weight must be within the range [-100,100]"]
         );
         let target = |value: &str, percent| SpreadTarget { value: value.into(), percent };
-        let wide = Spread { attribute: "a".into(), weight: 50, spread_target: vec![target("x", 60), target("x", 70)] };
+        let invalid_spread =
+            Spread { attribute: "a".into(), weight: 50, spread_target: vec![target("x", 60), target("x", 70)] };
         assert_eq!(
-            spread(&wide).into_texts(),
+            check_spread(&invalid_spread).into_messages(),
             [
                 "Spread target value \"x\" already defined",
                 "Sum of spread target percentages must not be greater than 100%; got 130%",

@@ -7,20 +7,23 @@ use nomadd_model::{Dependency, DependencyCondition, Job, MAX_DEPENDENCIES};
 use crate::problems::Problems;
 
 pub(crate) fn check(job: &Job) -> Problems {
-    let mut problems = blocks(&job.depends_on, "the job");
-    problems.push_if(job.depends_on.iter().any(|other| other.name == job.id), "depends_on: the job depends on itself");
-    let mut waits_for: BTreeMap<&str, Vec<&str>> =
+    let mut problems = check_blocks(&job.depends_on, "the job");
+    problems.push_if(
+        job.depends_on.iter().any(|dependency| dependency.name == job.id),
+        "depends_on: the job depends on itself",
+    );
+    let mut graph: BTreeMap<&str, Vec<&str>> =
         job.task_groups.iter().map(|group| (group.name.as_str(), Vec::new())).collect();
     for group in &job.task_groups {
-        problems.extend(blocks(&group.depends_on, &format!("group {:?}", group.name)));
+        problems.extend(check_blocks(&group.depends_on, &format!("group {:?}", group.name)));
         for Dependency { name, condition } in &group.depends_on {
-            if !waits_for.contains_key(name.as_str()) {
+            if !graph.contains_key(name.as_str()) {
                 if *name == job.id {
                     problems.push(format!("depends_on: group {:?} depends on its own job", group.name));
                 }
                 continue;
             }
-            waits_for.entry(&group.name).or_default().push(name);
+            graph.entry(&group.name).or_default().push(name);
             if *condition == DependencyCondition::Complete && !job.kind.is_batch() {
                 problems.push(format!(
                     "depends_on {name:?} of group {:?}: the groups of a {} job never complete; use the condition running or healthy",
@@ -29,14 +32,14 @@ pub(crate) fn check(job: &Job) -> Problems {
             }
         }
     }
-    if let Some(cycle) = cycle(&waits_for) {
+    if let Some(cycle) = find_cycle(&graph) {
         problems
             .push(format!("depends_on: the groups form a cycle, {}; remove one of these blocks", cycle.join(" -> ")));
     }
     problems
 }
 
-fn blocks(dependencies: &[Dependency], owner: &str) -> Problems {
+fn check_blocks(dependencies: &[Dependency], owner: &str) -> Problems {
     let mut problems = Problems::default();
     if dependencies.len() > MAX_DEPENDENCIES {
         problems.push(format!(
@@ -58,10 +61,10 @@ fn blocks(dependencies: &[Dependency], owner: &str) -> Problems {
 
 /// Finds a cycle, and returns it with its first group repeated at the end. The depth-first search is iterative, because
 /// a job may have thousands of groups.
-fn cycle<'a>(waits_for: &BTreeMap<&'a str, Vec<&'a str>>) -> Option<Vec<&'a str>> {
-    let (mut entered, mut finished) = (BTreeSet::new(), BTreeSet::new());
-    for (&start, edges) in waits_for {
-        if !entered.insert(start) {
+fn find_cycle<'a>(graph: &BTreeMap<&'a str, Vec<&'a str>>) -> Option<Vec<&'a str>> {
+    let (mut visited, mut finished) = (BTreeSet::new(), BTreeSet::new());
+    for (&start, edges) in graph {
+        if !visited.insert(start) {
             continue;
         }
         let mut path = vec![(start, edges.iter())];
@@ -71,7 +74,7 @@ fn cycle<'a>(waits_for: &BTreeMap<&'a str, Vec<&'a str>>) -> Option<Vec<&'a str>
                     finished.insert(*name);
                     path.pop();
                 }
-                Some(&next) if entered.insert(next) => path.push((next, waits_for.get(next)?.iter())),
+                Some(&next) if visited.insert(next) => path.push((next, graph.get(next)?.iter())),
                 Some(next) if finished.contains(next) => {}
                 Some(&next) => {
                     return Some(
@@ -89,11 +92,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_diamond_is_no_cycle_and_a_cycle_is_named_without_its_lead_in() {
+    fn find_cycle_accepts_a_diamond_and_returns_only_the_cycle() {
         let mut graph = BTreeMap::from([("a", vec!["b", "c"]), ("b", vec!["d"]), ("c", vec!["d"]), ("d", vec![])]);
-        assert_eq!(cycle(&graph), None);
+        assert_eq!(find_cycle(&graph), None);
         graph.insert("d", vec!["b"]);
-        assert_eq!(cycle(&graph), Some(vec!["b", "d", "b"]));
-        assert_eq!(cycle(&BTreeMap::from([("a", vec!["a"])])), Some(vec!["a", "a"]));
+        assert_eq!(find_cycle(&graph), Some(vec!["b", "d", "b"]));
+        assert_eq!(find_cycle(&BTreeMap::from([("a", vec!["a"])])), Some(vec!["a", "a"]));
     }
 }

@@ -20,15 +20,15 @@ pub(crate) fn check(group: &TaskGroup, job: &Job, context: &AdmissionContext<'_>
         !group.tasks.is_empty() && group.tasks.iter().all(|task| task.lifecycle.is_some()),
         "Task group must have at least one main task, one without a lifecycle block",
     );
-    problems.extend(constraint::constraints(&group.constraints));
-    problems.extend(constraint::affinities(&group.affinities, job.kind));
-    problems.extend(policy::restart(&group.restart_policy));
-    problems.extend(constraint::spreads(&group.spreads, job.kind));
+    problems.extend(constraint::check_constraints(&group.constraints));
+    problems.extend(constraint::check_affinities(&group.affinities, job.kind));
+    problems.extend(policy::check_restart(&group.restart_policy));
+    problems.extend(constraint::check_spreads(&group.spreads, job.kind));
     match &group.reschedule_policy {
         Some(_) if job.kind.is_system() => {
             problems.push("System or sysbatch jobs should not have a reschedule policy");
         }
-        Some(reschedule) => problems.extend(policy::reschedule(reschedule)),
+        Some(reschedule) => problems.extend(policy::check_reschedule(reschedule)),
         None => {}
     }
     let disk = group.ephemeral_disk.size_mb;
@@ -43,38 +43,42 @@ pub(crate) fn check(group: &TaskGroup, job: &Job, context: &AdmissionContext<'_>
             job.kind == JobType::System && update.canary > 100,
             "canary of a system job is a percentage of its nodes, at most 100",
         );
-        problems.extend(policy::update(update));
+        problems.extend(policy::check_update(update));
     }
     if let Some(migrate) = &group.migrate {
         match job.kind {
-            JobType::Service => problems.extend(policy::migrate(migrate)),
+            JobType::Service => problems.extend(policy::check_migrate(migrate)),
             kind => problems.push(format!("Job type {:?} does not allow migrate block", kind.as_str())),
         }
     }
     if let Some(disconnect) = &group.disconnect {
-        problems.extend(policy::disconnect(disconnect, job.kind));
+        problems.extend(policy::check_disconnect(disconnect, job.kind));
     }
-    if let Some(longest) = group.max_run_duration {
-        problems.push_if(longest.0 <= 0, "max_run_duration must be greater than zero");
+    if let Some(max_duration) = group.max_run_duration {
+        problems.push_if(max_duration.0 <= 0, "max_run_duration must be greater than zero");
         problems.push_if(!job.kind.is_batch(), "max_run_duration can only be used with batch or sysbatch jobs");
     }
-    problems.extend(names(group));
-    problems.nest(format_args!("Task group network validation failed"), network::check(group));
-    problems.nest(format_args!("Task group service validation failed"), service::of_group(group));
-    problems.extend(volume::of_group(group, job.kind));
+    problems.extend(check_task_names(group));
+    problems.push_nested(format_args!("Task group network validation failed"), network::check(group));
+    problems.push_nested(format_args!("Task group service validation failed"), service::check_group_services(group));
+    problems.extend(volume::check_group_volumes(group, job.kind));
     if let Some(scaling) = &group.scaling {
-        problems
-            .nest(format_args!("Task group scaling policy validation failed"), policy::scaling(scaling, group.count));
+        problems.push_nested(
+            format_args!("Task group scaling policy validation failed"),
+            policy::check_scaling(scaling, group.count),
+        );
     }
     for task in &group.tasks {
-        problems
-            .nest(format_args!("Task {} validation failed", task.name), task::check(task, group, job.kind, context));
+        problems.push_nested(
+            format_args!("Task {} validation failed", task.name),
+            task::check(task, group, job.kind, context),
+        );
     }
     problems
 }
 
 /// Checks that task names are unique, and that at most one task is the leader.
-fn names(group: &TaskGroup) -> Problems {
+fn check_task_names(group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
     let mut seen: BTreeMap<&Text, usize> = BTreeMap::new();
     for (index, task) in group.tasks.iter().enumerate() {

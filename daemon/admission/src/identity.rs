@@ -1,4 +1,4 @@
-//! Validates a task's `identity`, `vault` and `secret` blocks, and adds the identity that `vault` implies.
+//! Validates a task's `identity`, `vault` and `check_secret` blocks, and adds the identity that `vault` implies.
 
 use std::collections::BTreeSet;
 
@@ -23,24 +23,27 @@ pub(crate) fn check(task: &Task, context: &AdmissionContext<'_>) -> Problems {
     let mut names = BTreeSet::new();
     for identity in task.identity.iter().chain(&task.identities) {
         let name = &identity.name;
-        problems.nest(format_args!("Identity {name:?} is invalid"), self::identity(identity));
+        problems.push_nested(format_args!("Identity {name:?} is invalid"), check_identity(identity));
         if !names.insert(name) {
             problems.push(format!("Duplicate identities named {name:?} found"));
         }
     }
     if let Some(vault) = &task.vault {
-        problems.nest(format_args!("Vault validation failed"), change_mode(&vault.change_mode, &vault.change_signal));
-        if context.scope.vault(cluster(vault)).is_none() {
+        problems.push_nested(
+            format_args!("Vault validation failed"),
+            check_change_mode(&vault.change_mode, &vault.change_signal),
+        );
+        if context.scope.vault(cluster_name(vault)).is_none() {
             problems.push(format!(
                 "Vault {:?} not enabled but used in the job: add a vault block with enabled = true to the agents' configuration",
-                cluster(vault)
+                cluster_name(vault)
             ));
         }
     }
     let mut names = BTreeSet::new();
     for secret in &task.secrets {
         let name = &secret.name;
-        problems.nest(format_args!("Secret {name:?} is invalid"), self::secret(secret, task));
+        problems.push_nested(format_args!("Secret {name:?} is invalid"), check_secret(secret, task));
         if !names.insert(name) {
             problems.push(format!("Duplicate secret {name:?} found"));
         }
@@ -48,19 +51,19 @@ pub(crate) fn check(task: &Task, context: &AdmissionContext<'_>) -> Problems {
     problems
 }
 
-fn cluster(vault: &Vault) -> &str {
+fn cluster_name(vault: &Vault) -> &str {
     if vault.cluster.is_empty() { "default" } else { &vault.cluster }
 }
 
-fn is_name(name: &str, punctuation: &[u8]) -> bool {
+fn is_valid_name(name: &str, punctuation: &[u8]) -> bool {
     (1..=128).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
 }
 
-fn identity(identity: &WorkloadIdentity) -> Problems {
+fn check_identity(identity: &WorkloadIdentity) -> Problems {
     let WorkloadIdentity { name, audience, change_signal, file, filepath, service_name, ttl, .. } = identity;
-    let mut problems = change_mode(&identity.change_mode, change_signal);
-    problems.push_if(!is_name(name, b"-_"), "invalid name: use 1 to 128 letters, digits, dashes and underscores");
+    let mut problems = check_change_mode(&identity.change_mode, change_signal);
+    problems.push_if(!is_valid_name(name, b"-_"), "invalid name: use 1 to 128 letters, digits, dashes and underscores");
     problems.push_if(
         !change_signal.is_empty() && identity.change_mode != "signal",
         "can only use change_signal with change_mode \"signal\"",
@@ -77,7 +80,7 @@ fn identity(identity: &WorkloadIdentity) -> Problems {
     problems
 }
 
-fn change_mode(mode: &str, signal: &str) -> Problems {
+fn check_change_mode(mode: &str, signal: &str) -> Problems {
     let mut problems = Problems::default();
     match mode {
         "" | "noop" | "restart" => {}
@@ -89,9 +92,9 @@ fn change_mode(mode: &str, signal: &str) -> Problems {
     problems
 }
 
-fn secret(Secret { name, provider, path, config, env }: &Secret, task: &Task) -> Problems {
+fn check_secret(Secret { name, provider, path, config, env }: &Secret, task: &Task) -> Problems {
     let mut problems = Problems::default();
-    problems.push_if(!is_name(name, b"_"), "invalid name: use 1 to 128 letters, digits and underscores");
+    problems.push_if(!is_valid_name(name, b"_"), "invalid name: use 1 to 128 letters, digits and underscores");
     problems.push_if(path.is_empty(), "secret path cannot be empty");
     let setting = match provider.as_str() {
         "nomad" => "namespace",
@@ -135,7 +138,7 @@ pub(crate) fn warnings(task: &Task) -> Vec<String> {
 /// Gives each task with a `vault` block the identity that it logs in with, unless it has one.
 pub(crate) fn add_vault_identities(job: &mut Job, context: &AdmissionContext<'_>) {
     for task in job.task_groups.iter_mut().flat_map(|group| &mut group.tasks) {
-        let Some(cluster) = task.vault.as_ref().map(cluster) else { continue };
+        let Some(cluster) = task.vault.as_ref().map(cluster_name) else { continue };
         let name = format!("vault_{cluster}");
         if task.identities.iter().all(|identity| identity.name != name) {
             let configured = context.scope.vault(cluster).and_then(|vault| vault.default_identity);

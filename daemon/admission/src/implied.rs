@@ -22,14 +22,14 @@ pub(crate) fn add_constraints(job: &mut Job) {
         if checks {
             add_unless_constrained(group, "${attr.nomad.version}", "semver", ">= 1.4.0");
         }
-        if services_of(group).any(|service| service.provider == "consul") {
+        if all_services(group).any(|service| service.provider == "consul") {
             group.constraints.retain(|constraint| !is_added_for_consul(constraint));
         }
         let signals: BTreeSet<&str> =
             group.tasks.iter().map(|task| task.kill_signal.as_str()).filter(|signal| !signal.is_empty()).collect();
         if !signals.is_empty() {
             let signals = signals.into_iter().collect::<Vec<_>>().join(",");
-            add(group, constraint("${attr.os.signals}", "set_contains", &signals));
+            add_unless_present(group, constraint("${attr.os.signals}", "set_contains", &signals));
         }
         if group
             .tasks
@@ -40,7 +40,7 @@ pub(crate) fn add_constraints(job: &mut Job) {
         }
         if needs_bridge(group) {
             for plugin in BRIDGE_PLUGINS {
-                add(
+                add_unless_present(
                     group,
                     constraint(&format!("${{attr.plugins.cni.version.{plugin}}}"), "semver", MIN_PLUGIN_VERSION),
                 );
@@ -65,30 +65,32 @@ fn is_container_on_bridge(group: &TaskGroup, task: &Task) -> bool {
     }
     match task.config.get("network_mode").and_then(Value::as_str).unwrap_or_default() {
         "bridge" => return true,
-        "" | "default" if task.changes_network() => return true,
+        "" | "default" if task.can_modify_network() => return true,
         "" | "default" => {}
         _ => return false,
     }
     // A block or a list of maps.
     let map = task.config.get("port_map").unwrap_or(&Value::Null);
     let maps = map.as_array().map_or(std::slice::from_ref(map), Vec::as_slice);
-    let mapped = |label: &str| maps.iter().find_map(|map| map.get(label));
+    let mapped_port = |label: &str| maps.iter().find_map(|map| map.get(label));
     let listed = task.config.get("ports").and_then(Value::as_array);
     let is_listed = |label: &str| listed.is_some_and(|labels| labels.iter().any(|listed| listed == label));
-    let is_remapped = |port: &Port| match mapped(&port.label) {
-        Some(inside) => inside.as_i64().or_else(|| inside.as_str()?.parse().ok()).is_some_and(|to| to != port.value),
+    let is_remapped = |port: &Port| match mapped_port(&port.label) {
+        Some(container_port) => {
+            container_port.as_i64().or_else(|| container_port.as_str()?.parse().ok()).is_some_and(|to| to != port.value)
+        }
         None => port.to > 0 && port.to != port.value,
     };
-    let shared = group.networks.iter().flat_map(ports);
-    let shared = shared.filter(|port| is_listed(&port.label) || mapped(&port.label).is_some());
-    task.resources.networks.iter().flat_map(ports).chain(shared).any(is_remapped)
+    let group_ports = group.networks.iter().flat_map(ports);
+    let group_ports = group_ports.filter(|port| is_listed(&port.label) || mapped_port(&port.label).is_some());
+    task.resources.networks.iter().flat_map(ports).chain(group_ports).any(is_remapped)
 }
 
 fn ports(network: &NetworkResource) -> impl Iterator<Item = &Port> {
     network.reserved_ports.iter().chain(&network.dynamic_ports)
 }
 
-fn services_of(group: &TaskGroup) -> impl Iterator<Item = &Service> {
+fn all_services(group: &TaskGroup) -> impl Iterator<Item = &Service> {
     group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services))
 }
 
@@ -100,7 +102,7 @@ fn is_added_for_consul(constraint: &Constraint) -> bool {
 
 /// Whether the group has services of provider `nomad`, and whether any of them has checks.
 fn uses_nomad_services(group: &TaskGroup) -> (bool, bool) {
-    let services: Vec<_> = services_of(group).filter(|service| service.provider == "nomad").collect();
+    let services: Vec<_> = all_services(group).filter(|service| service.provider == "nomad").collect();
     (!services.is_empty(), services.iter().any(|service| !service.checks.is_empty()))
 }
 
@@ -115,7 +117,7 @@ fn add_unless_constrained(group: &mut TaskGroup, left: &str, operand: &str, righ
     }
 }
 
-fn add(group: &mut TaskGroup, implied: Constraint) {
+fn add_unless_present(group: &mut TaskGroup, implied: Constraint) {
     if !group.constraints.contains(&implied) {
         group.constraints.push(implied);
     }

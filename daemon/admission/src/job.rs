@@ -40,22 +40,25 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
         "Job datacenter must be non-empty string",
     );
     problems.push_if(job.task_groups.is_empty(), "Missing job task groups");
-    problems.extend(constraint::constraints(&job.constraints));
-    problems.extend(constraint::affinities(&job.affinities, job.kind));
-    problems.extend(constraint::spreads(&job.spreads, job.kind));
+    problems.extend(constraint::check_constraints(&job.constraints));
+    problems.extend(constraint::check_affinities(&job.affinities, job.kind));
+    problems.extend(constraint::check_spreads(&job.spreads, job.kind));
     problems.extend(batch::check(job, context.existing));
     problems.extend(dependency::check(job));
-    problems.extend(names(job));
+    problems.extend(check_group_fields(job));
     for group in &job.task_groups {
-        problems.nest(format_args!("Task group {} validation failed", group.name), group::check(group, job, context));
+        problems.push_nested(
+            format_args!("Task group {} validation failed", group.name),
+            group::check(group, job, context),
+        );
     }
-    problems.extend(submission(job, context));
+    problems.extend(check_submission(job, context));
     problems.extend(scope::check(job, context));
     problems
 }
 
 /// Checks the names, counts and shutdown delays of groups.
-fn names(job: &Job) -> Problems {
+fn check_group_fields(job: &Job) -> Problems {
     let mut problems = Problems::default();
     let mut seen: BTreeMap<&Text, usize> = BTreeMap::new();
     for (index, group) in job.task_groups.iter().enumerate() {
@@ -80,7 +83,7 @@ fn names(job: &Job) -> Problems {
 }
 
 /// Checks the cluster's limits, and the fields that only a dispatch may set.
-fn submission(job: &Job, context: &AdmissionContext<'_>) -> Problems {
+fn check_submission(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
     let limits = context.limits;
     if !(1..=limits.max_priority).contains(&job.priority) {

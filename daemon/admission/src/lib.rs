@@ -26,7 +26,7 @@ mod warning;
 
 use std::collections::BTreeMap;
 
-use nomadd_model::canonicalize::{CanonicalizeError, Settings, canonicalize};
+use nomadd_model::canonicalize::{CanonicalizeError, JobDefaults, canonicalize};
 use nomadd_model::{
     Job, JobStatus, JobType, Namespace, Node, NodePool, ObjectId, ScalingPolicy, SchedulerConfiguration, Time, spec,
 };
@@ -52,7 +52,7 @@ pub struct AdmissionContext<'a> {
     /// Looks up namespaces, node pools, Vault clusters and nodes.
     pub scope: &'a dyn ScopeLookup,
     /// Validates driver configurations.
-    pub drivers: &'a dyn Drivers,
+    pub drivers: &'a dyn DriverValidator,
     /// The currently registered job with this namespace and ID.
     pub existing: Option<&'a Job>,
     /// The submission time.
@@ -94,25 +94,25 @@ pub trait ScopeLookup {
 }
 
 /// Checks the `config` block of tasks.
-pub trait Drivers {
+pub trait DriverValidator {
     /// Returns one message per error in a configuration. An unknown driver passes, because a node may have it, unless
     /// its name looks misspelt.
     fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String>;
 }
 
 /// Accepts every driver configuration.
-pub struct NoDrivers;
+pub struct NoopDriverValidator;
 
-impl Drivers for NoDrivers {
+impl DriverValidator for NoopDriverValidator {
     fn check(&self, _driver: &str, _config: &Map<String, Value>) -> Vec<String> {
         Vec::new()
     }
 }
 
 /// Validates the configurations of the built-in drivers.
-pub struct BuiltinDrivers;
+pub struct BuiltinDriverValidator;
 
-impl Drivers for BuiltinDrivers {
+impl DriverValidator for BuiltinDriverValidator {
     fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String> {
         nomadd_taskconfig::check(driver, &Value::Object(config.clone())).err().iter().map(ToString::to_string).collect()
     }
@@ -120,7 +120,7 @@ impl Drivers for BuiltinDrivers {
 
 /// An accepted job.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Admitted {
+pub struct AdmittedJob {
     /// The canonical job, with implied constraints. The state fills in its indexes, version and status.
     pub job: Job,
     /// The warnings, which `warning_text` formats.
@@ -144,11 +144,11 @@ impl std::fmt::Display for AdmissionError {
 impl std::error::Error for AdmissionError {}
 
 /// Admits a submitted job, or returns all of its errors.
-pub fn admit(submitted: spec::Job, context: &AdmissionContext<'_>) -> Result<Admitted, AdmissionError> {
+pub fn admit(submitted: spec::Job, context: &AdmissionContext<'_>) -> Result<AdmittedJob, AdmissionError> {
     if let Err(error) = submitted.check_names() {
         return Err(AdmissionError { errors: vec![error.to_string()], warnings: Vec::new() });
     }
-    let (mut job, unknown_type) = canonical(submitted, context);
+    let (mut job, unknown_type) = canonicalize_job(submitted, context);
     if let Err(error) = constraint::check_patterns(&job) {
         return Err(AdmissionError { errors: vec![error], warnings: Vec::new() });
     }
@@ -156,19 +156,19 @@ pub fn admit(submitted: spec::Job, context: &AdmissionContext<'_>) -> Result<Adm
     problems.extend(job::check(&job, unknown_type.as_deref(), context));
     problems.extend(unsupported::check(&job));
     let warnings = warning::warnings(&job, context);
-    let errors = problems.into_texts();
+    let errors = problems.into_messages();
     if !errors.is_empty() {
         return Err(AdmissionError { errors, warnings });
     }
     identity::add_vault_identities(&mut job, context);
     implied::add_constraints(&mut job);
     reset_server_fields(&mut job, context);
-    Ok(Admitted { job, warnings })
+    Ok(AdmittedJob { job, warnings })
 }
 
 /// Canonicalizes a job. If its type is invalid, returns that type and treats the job as a batch job, so that the rest
 /// can still be checked.
-fn canonical(submitted: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
+fn canonicalize_job(submitted: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
     let namespace = submitted.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(context.namespace);
     let node_pool = context
         .scope
@@ -177,7 +177,7 @@ fn canonical(submitted: spec::Job, context: &AdmissionContext<'_>) -> (Job, Opti
         .map(|pools| pools.default.as_str())
         .filter(|pool| !pool.is_empty())
         .unwrap_or("default");
-    let settings = Settings {
+    let settings = JobDefaults {
         region: context.region.into(),
         namespace: context.namespace.into(),
         node_pool: node_pool.into(),
@@ -211,13 +211,13 @@ fn reset_server_fields(job: &mut Job, context: &AdmissionContext<'_>) {
     for group in &mut job.task_groups {
         let old = old_groups.get(&group.name);
         if let Some(policy) = &mut group.scaling {
-            keep_id(policy, old.and_then(|old| old.scaling.as_ref()));
+            preserve_policy_id(policy, old.and_then(|old| old.scaling.as_ref()));
         }
         for task in group.tasks.iter_mut().filter(|task| !task.scaling_policies.is_empty()) {
             let old = old.and_then(|old| old.task(&task.name));
             for policy in &mut task.scaling_policies {
                 let old = old.and_then(|old| old.scaling_policies.iter().find(|old| old.kind == policy.kind));
-                keep_id(policy, old);
+                preserve_policy_id(policy, old);
             }
         }
     }
@@ -225,7 +225,7 @@ fn reset_server_fields(job: &mut Job, context: &AdmissionContext<'_>) {
 
 /// Gives a policy its existing ID. A submitted ID is ignored, because it may belong to the job that this one was copied
 /// from.
-fn keep_id(policy: &mut ScalingPolicy, old: Option<&ScalingPolicy>) {
+fn preserve_policy_id(policy: &mut ScalingPolicy, old: Option<&ScalingPolicy>) {
     policy.id = old.map_or(ObjectId::NONE, |old| old.id);
     policy.create_index = old.map_or(0, |old| old.create_index);
     policy.modify_index = old.map_or(0, |old| old.modify_index);

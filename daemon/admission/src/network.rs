@@ -7,30 +7,30 @@ use nomadd_model::{MAX_PORT, NetworkResource, Port, TaskGroup};
 use crate::problems::Problems;
 
 /// The owner of group-level ports in error messages.
-const GROUP: &str = "taskgroup network";
+const GROUP_OWNER: &str = "taskgroup network";
 
 pub(crate) fn check(group: &TaskGroup) -> Problems {
-    let mut ports = Ports::default();
+    let mut checker = PortChecker::default();
     for network in &group.networks {
-        ports.problems.extend(kind(network));
+        checker.problems.extend(check_network_settings(network));
     }
     for network in &group.networks {
         for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-            ports.add(network, port, GROUP);
+            checker.add(network, port, GROUP_OWNER);
         }
     }
     for task in &group.tasks {
         for network in &task.resources.networks {
             for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-                ports.add(network, port, &task.name);
+                checker.add(network, port, &task.name);
             }
         }
     }
-    ports.problems
+    checker.problems
 }
 
 /// Checks a network's mode, hostname and DNS settings.
-fn kind(network: &NetworkResource) -> Problems {
+fn check_network_settings(network: &NetworkResource) -> Problems {
     let mut problems = Problems::default();
     let NetworkResource { mode, dns, hostname, .. } = network;
     match mode.as_str() {
@@ -44,9 +44,9 @@ fn kind(network: &NetworkResource) -> Problems {
     if !hostname.contains("${") && !hostname.is_empty() && !is_host_name(hostname) {
         problems.push(format!("Hostname {hostname:?} is not a valid DNS name"));
     }
-    let texts = dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
-    for text in texts
-        .filter(|text| text.is_empty() || text.contains(|letter: char| letter.is_whitespace() || letter.is_control()))
+    let dns_values = dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
+    for text in
+        dns_values.filter(|text| text.is_empty() || text.contains(|c: char| c.is_whitespace() || c.is_control()))
     {
         problems.push(format!("{text:?} in the dns block is not valid in resolv.conf: it is empty or contains whitespace or control characters"));
     }
@@ -56,29 +56,29 @@ fn kind(network: &NetworkResource) -> Problems {
 /// Whether a name is a valid DNS name: labels of at most 63 letters, digits and dashes that neither start nor end with
 /// a dash.
 fn is_host_name(name: &str) -> bool {
-    let is_part = |part: &str| {
-        let plain = part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        (1..=63).contains(&part.len()) && plain && !part.starts_with('-') && !part.ends_with('-')
+    let is_label = |label: &str| {
+        let has_valid_chars = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        (1..=63).contains(&label.len()) && has_valid_chars && !label.starts_with('-') && !label.ends_with('-')
     };
-    name.len() <= 253 && name.split('.').all(is_part)
+    name.len() <= 253 && name.split('.').all(is_label)
 }
 
 /// The ports seen so far: the group's labels, and the owner of each static port by host network and number.
 #[derive(Default)]
-struct Ports<'a> {
+struct PortChecker<'a> {
     labels: BTreeSet<&'a str>,
     numbers: BTreeMap<(&'a str, i64), String>,
     problems: Problems,
 }
 
-impl<'a> Ports<'a> {
+impl<'a> PortChecker<'a> {
     fn add(&mut self, network: &NetworkResource, port: &'a Port, owner: &str) {
         let Port { host_network, ignore_collision, label, to, value } = port;
         // Task-level networks may reuse labels, because each task sees the others' ports prefixed with their task
         // names.
         if self.labels.contains(label.as_str()) {
-            self.problems.push(format!("Port label {label} already in use by {GROUP}"));
-        } else if owner == GROUP {
+            self.problems.push(format!("Port label {label} already in use by {GROUP_OWNER}"));
+        } else if owner == GROUP_OWNER {
             self.labels.insert(label);
         }
         if *value > MAX_PORT {

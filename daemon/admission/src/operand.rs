@@ -6,7 +6,7 @@ use nomadd_scheduler::constraint::version::Requirements;
 const MAX_COMPILED_PATTERN_BYTES: usize = 1 << 20;
 
 /// Checks the syntax and size of a regular expression. A reference to a node's value is not checked.
-pub(crate) fn regexp(text: &str) -> Result<(), String> {
+pub(crate) fn check_regexp(text: &str) -> Result<(), String> {
     if is_reference(text) {
         return Ok(());
     }
@@ -20,16 +20,16 @@ pub(crate) fn regexp(text: &str) -> Result<(), String> {
 }
 
 /// Checks a list of version requirements, such as `>= 1.2, < 3`.
-pub(crate) fn version(text: &str) -> Result<(), String> {
-    requirements(text, false)
+pub(crate) fn check_version(text: &str) -> Result<(), String> {
+    check_requirements(text, false)
 }
 
 /// Checks a list of SemVer 2.0 requirements.
-pub(crate) fn semver(text: &str) -> Result<(), String> {
-    requirements(text, true)
+pub(crate) fn check_semver(text: &str) -> Result<(), String> {
+    check_requirements(text, true)
 }
 
-fn requirements(text: &str, strict: bool) -> Result<(), String> {
+fn check_requirements(text: &str, strict: bool) -> Result<(), String> {
     if is_reference(text) {
         return Ok(());
     }

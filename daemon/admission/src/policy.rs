@@ -11,7 +11,7 @@ const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_RESCHEDULE_INTERVAL: Duration = Duration::from_secs(15);
 const MIN_RESCHEDULE_DELAY: Duration = Duration::from_secs(5);
 
-pub(crate) fn restart(policy: &RestartPolicy) -> Problems {
+pub(crate) fn check_restart(policy: &RestartPolicy) -> Problems {
     let RestartPolicy { attempts, delay, interval, mode, render_templates: _ } = policy;
     let mut problems = Problems::default();
     if !matches!(mode.as_str(), "delay" | "fail") {
@@ -31,7 +31,7 @@ pub(crate) fn restart(policy: &RestartPolicy) -> Problems {
     problems
 }
 
-pub(crate) fn reschedule(policy: &ReschedulePolicy) -> Problems {
+pub(crate) fn check_reschedule(policy: &ReschedulePolicy) -> Problems {
     let ReschedulePolicy { attempts, delay, delay_function, interval, max_delay, unlimited } = policy;
     let mut problems = Problems::default();
     if *attempts <= 0 && !unlimited {
@@ -71,50 +71,50 @@ pub(crate) fn reschedule(policy: &ReschedulePolicy) -> Problems {
             problems.push(format!("Interval cannot be less than {MIN_RESCHEDULE_INTERVAL} (got {interval})"));
         }
         if delays_are_valid {
-            problems.extend(attempts_fit(policy));
+            problems.extend(check_attempts_fit(policy));
         }
     }
     problems
 }
 
 /// Checks that all attempts fit into the interval.
-fn attempts_fit(policy: &ReschedulePolicy) -> Problems {
+fn check_attempts_fit(policy: &ReschedulePolicy) -> Problems {
     let ReschedulePolicy { attempts, delay, delay_function, interval, max_delay, unlimited: _ } = policy;
     let mut problems = Problems::default();
-    let (mut possible, mut needed) = (0, 0_i64);
-    let (mut last, mut before) = (0_i64, 0_i64);
+    let (mut possible_attempts, mut needed_nanos) = (0, 0_i64);
+    let (mut last_delay, mut previous_delay) = (0_i64, 0_i64);
     // Every delay function reaches its maximum within 100 attempts, because doubling a nanosecond overflows sooner.
     // After that the delay is constant.
-    let growing = (*attempts).min(100);
-    for attempt in 0..growing {
+    let growing_attempts = (*attempts).min(100);
+    for attempt in 0..growing_attempts {
         let next = match delay_function.as_str() {
             "constant" => delay.0,
             _ if attempt == 0 => delay.0,
-            "exponential" => last.saturating_mul(2).min(max_delay.0),
+            "exponential" => last_delay.saturating_mul(2).min(max_delay.0),
             _ if attempt == 1 => delay.0,
-            _ => last.saturating_add(before).min(max_delay.0),
+            _ => last_delay.saturating_add(previous_delay).min(max_delay.0),
         };
-        (before, last) = (last, next);
-        needed = needed.saturating_add(next);
-        if needed <= interval.0 {
-            possible += 1;
+        (previous_delay, last_delay) = (last_delay, next);
+        needed_nanos = needed_nanos.saturating_add(next);
+        if needed_nanos <= interval.0 {
+            possible_attempts += 1;
         }
     }
-    let rest = attempts - growing;
-    if needed <= interval.0 {
-        possible += rest.min((interval.0 - needed) / last.max(1));
+    let rest = attempts - growing_attempts;
+    if needed_nanos <= interval.0 {
+        possible_attempts += rest.min((interval.0 - needed_nanos) / last_delay.max(1));
     }
-    needed = needed.saturating_add(last.saturating_mul(rest));
-    if possible >= *attempts {
+    needed_nanos = needed_nanos.saturating_add(last_delay.saturating_mul(rest));
+    if possible_attempts >= *attempts {
         return problems;
     }
     let max_delay_text =
         if delay_function == "constant" { String::new() } else { format!(", and max delay {max_delay}") };
-    let and = if max_delay_text.is_empty() { " and" } else { "," };
+    let separator = if max_delay_text.is_empty() { " and" } else { "," };
     problems.push(format!(
-        "Nomad can only make {possible} attempts in {interval} with initial delay {delay}{and} delay function {delay_function:?}{max_delay_text}"
+        "Nomad can only make {possible_attempts} attempts in {interval} with initial delay {delay}{separator} delay function {delay_function:?}{max_delay_text}"
     ));
-    let seconds = needed.saturating_add(999_999_999) / 1_000_000_000;
+    let seconds = needed_nanos.saturating_add(999_999_999) / 1_000_000_000;
     problems.push(format!(
         "Set the interval to at least {} to accommodate {attempts} attempts",
         Duration::from_secs(seconds)
@@ -122,7 +122,7 @@ fn attempts_fit(policy: &ReschedulePolicy) -> Problems {
     problems
 }
 
-pub(crate) fn update(update: &UpdateStrategy) -> Problems {
+pub(crate) fn check_update(update: &UpdateStrategy) -> Problems {
     let UpdateStrategy {
         auto_promote,
         auto_revert: _,
@@ -170,7 +170,7 @@ pub(crate) fn update(update: &UpdateStrategy) -> Problems {
     problems
 }
 
-pub(crate) fn migrate(strategy: &MigrateStrategy) -> Problems {
+pub(crate) fn check_migrate(strategy: &MigrateStrategy) -> Problems {
     let MigrateStrategy { health_check, healthy_deadline, max_parallel, min_healthy_time } = strategy;
     let mut problems = Problems::default();
     if *max_parallel < 0 {
@@ -191,16 +191,19 @@ pub(crate) fn migrate(strategy: &MigrateStrategy) -> Problems {
     problems
 }
 
-pub(crate) fn disconnect(strategy: &DisconnectStrategy, kind: JobType) -> Problems {
+pub(crate) fn check_disconnect(strategy: &DisconnectStrategy, kind: JobType) -> Problems {
     let DisconnectStrategy { lost_after, reconcile, replace: _, stop_on_client_after } = strategy;
     let mut problems = Problems::default();
-    problems.push_if(lost_after.is_some_and(|span| span.0 < 0), "Disconnect.LostAfter cannot be a negative duration");
     problems.push_if(
-        stop_on_client_after.is_some_and(|span| span.0 < 0),
+        lost_after.is_some_and(|duration| duration.0 < 0),
+        "Disconnect.LostAfter cannot be a negative duration",
+    );
+    problems.push_if(
+        stop_on_client_after.is_some_and(|duration| duration.0 < 0),
         "Disconnect.StopOnClientAfter cannot be a negative duration",
     );
     problems.push_if(
-        lost_after.is_some_and(|span| span.0 != 0) && stop_on_client_after.is_some(),
+        lost_after.is_some_and(|duration| duration.0 != 0) && stop_on_client_after.is_some(),
         "Disconnect.LostAfter and Disconnect.StopOnClientAfter cannot be used together",
     );
     problems.push_if(
@@ -213,7 +216,7 @@ pub(crate) fn disconnect(strategy: &DisconnectStrategy, kind: JobType) -> Proble
     problems
 }
 
-pub(crate) fn scaling(policy: &ScalingPolicy, count: i64) -> Problems {
+pub(crate) fn check_scaling(policy: &ScalingPolicy, count: i64) -> Problems {
     let mut problems = Problems::default();
     if policy.kind != "horizontal" {
         problems.push(format!("task group scaling policy must be horizontal, not {:?}", policy.kind));
@@ -230,8 +233,8 @@ pub(crate) fn scaling(policy: &ScalingPolicy, count: i64) -> Problems {
 mod tests {
     use super::*;
 
-    fn texts(problems: Problems) -> Vec<String> {
-        problems.into_texts()
+    fn messages(problems: Problems) -> Vec<String> {
+        problems.into_messages()
     }
 
     #[test]
@@ -244,12 +247,12 @@ mod tests {
             render_templates: false,
         };
         assert_eq!(
-            texts(restart(&policy)),
+            messages(check_restart(&policy)),
             ["Nomad can't restart the TaskGroup 10 times in an interval of 1m0s with a delay of 15s"]
         );
         let policy = RestartPolicy { attempts: 0, mode: "delay".into(), interval: Duration::from_secs(1), ..policy };
         assert_eq!(
-            texts(restart(&policy)),
+            messages(check_restart(&policy)),
             ["Restart policy \"delay\" with 0 attempts is ambiguous", "Interval can not be less than 5s (got 1s)",]
         );
     }
@@ -265,26 +268,30 @@ mod tests {
             unlimited: false,
         };
         assert_eq!(
-            texts(reschedule(&policy)),
+            messages(check_reschedule(&policy)),
             [
                 "Nomad can only make 3 attempts in 30s with initial delay 10s and delay function \"constant\"",
                 "Set the interval to at least 50s to accommodate 5 attempts",
             ]
         );
         let huge = ReschedulePolicy { attempts: i64::MAX, ..policy.clone() };
-        assert!(texts(reschedule(&huge))[0].starts_with("Nomad can only make 3 attempts in 30s"));
+        assert!(messages(check_reschedule(&huge))[0].starts_with("Nomad can only make 3 attempts in 30s"));
         let fits = ReschedulePolicy { attempts: 3, ..policy.clone() };
-        assert_eq!(texts(reschedule(&fits)), Vec::<String>::new());
-        let both = ReschedulePolicy { unlimited: true, delay_function: "linear".into(), ..policy };
-        assert_eq!(texts(reschedule(&both)).len(), 4, "expected errors: ambiguous policy, unknown delay function, and two about max delay");
+        assert_eq!(messages(check_reschedule(&fits)), Vec::<String>::new());
+        let conflicting = ReschedulePolicy { unlimited: true, delay_function: "linear".into(), ..policy };
+        assert_eq!(
+            messages(check_reschedule(&conflicting)).len(),
+            4,
+            "expected errors: ambiguous policy, unknown delay function, and two about max delay"
+        );
     }
 
     #[test]
-    fn scaling_bounds_hold_the_count() {
+    fn group_count_must_be_within_the_scaling_bounds() {
         let policy = ScalingPolicy { min: 2, max: 4, kind: "horizontal".into(), ..ScalingPolicy::default() };
-        assert_eq!(texts(scaling(&policy, 3)), Vec::<String>::new());
+        assert_eq!(messages(check_scaling(&policy, 3)), Vec::<String>::new());
         assert_eq!(
-            texts(scaling(&policy, 5)),
+            messages(check_scaling(&policy, 5)),
             ["group count must not be greater than maximum count in scaling policy"]
         );
     }

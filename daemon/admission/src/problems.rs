@@ -22,38 +22,38 @@ impl Problems {
         self.0.extend(other.0);
     }
 
-    /// Adds another list as one error, prefixed with `place`.
-    pub(crate) fn nest(&mut self, place: std::fmt::Arguments<'_>, inner: Self) {
+    /// Adds another list as one error, prefixed with `prefix`.
+    pub(crate) fn push_nested(&mut self, prefix: std::fmt::Arguments<'_>, inner: Self) {
         if !inner.0.is_empty() {
-            self.push(format!("{place}: {}", error_text(&inner.0)));
+            self.push(format!("{prefix}: {}", error_text(&inner.0)));
         }
     }
 
-    pub(crate) fn into_texts(self) -> Vec<String> {
+    pub(crate) fn into_messages(self) -> Vec<String> {
         self.0
     }
 }
 
 /// Formats errors as Nomad does. Empty if there are none.
 pub fn error_text(errors: &[String]) -> String {
-    let head = match errors.len() {
+    let heading = match errors.len() {
         0 => return String::new(),
         1 => "1 error occurred:".to_owned(),
         count => format!("{count} errors occurred:"),
     };
-    let points: String = errors.iter().map(|error| format!("\n\t* {error}")).collect();
-    format!("{head}{points}\n\n")
+    let bullets: String = errors.iter().map(|error| format!("\n\t* {error}")).collect();
+    format!("{heading}{bullets}\n\n")
 }
 
 /// Formats warnings as Nomad does. Empty if there are none.
 pub fn warning_text(warnings: &[String]) -> String {
-    let head = match warnings.len() {
+    let heading = match warnings.len() {
         0 => return String::new(),
         1 => "1 warning:\n".to_owned(),
         count => format!("{count} warnings:\n"),
     };
-    let points: String = warnings.iter().map(|warning| format!("\n* {warning}")).collect();
-    format!("{head}{points}")
+    let bullets: String = warnings.iter().map(|warning| format!("\n* {warning}")).collect();
+    format!("{heading}{bullets}")
 }
 
 #[cfg(test)]
@@ -65,8 +65,8 @@ mod tests {
         let mut task = Problems::default();
         task.push("Missing task driver");
         let mut group = Problems::default();
-        group.nest(format_args!("Task t validation failed"), task);
-        let text = error_text(&group.into_texts());
+        group.push_nested(format_args!("Task t validation failed"), task);
+        let text = error_text(&group.into_messages());
         assert_eq!(
             text,
             "1 error occurred:\n\t* Task t validation failed: 1 error occurred:\n\t* Missing task driver\n\n\n\n"

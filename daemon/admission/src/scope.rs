@@ -13,7 +13,7 @@ pub(crate) fn check(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     }
     match context.scope.namespace(&job.namespace) {
         None => problems.push(format!("job {:?} is in nonexistent namespace {:?}", job.id, job.namespace)),
-        Some(namespace) => problems.extend(allowed(job, namespace)),
+        Some(namespace) => problems.extend(check_namespace_restrictions(job, namespace)),
     }
     if context.scope.node_pool(&job.node_pool).is_none() {
         problems.push(format!("job {:?} is in nonexistent node pool {:?}", job.id, job.node_pool));
@@ -22,7 +22,7 @@ pub(crate) fn check(job: &Job, context: &AdmissionContext<'_>) -> Problems {
 }
 
 /// Checks the job against its namespace's restrictions.
-fn allowed(job: &Job, namespace: &Namespace) -> Problems {
+fn check_namespace_restrictions(job: &Job, namespace: &Namespace) -> Problems {
     let mut problems = Problems::default();
     if let Some(capabilities) = &namespace.capabilities {
         let drivers = job.task_groups.iter().flat_map(|group| &group.tasks).map(|task| task.driver.as_str());
@@ -31,7 +31,7 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
         if disabled.iter().any(|name| name == "docker") {
             disabled.extend(CONTAINER_DRIVERS.map(str::to_owned).into_iter().filter(|name| !enabled.contains(name)));
         }
-        problems.extend(disallowed("task driver", drivers, enabled, &disabled, job));
+        problems.extend(check_allow_lists("task driver", drivers, enabled, &disabled, job));
         let modes = job.task_groups.iter().flat_map(|group| {
             let network_modes = group.networks.iter().map(|network| network.mode.as_str());
             // A group without a network shares the host's.
@@ -40,10 +40,10 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
                 .map(|mode| if mode.is_empty() { "host" } else { mode })
         });
         let (enabled, disabled) = (&capabilities.enabled_network_modes, &capabilities.disabled_network_modes);
-        problems.extend(disallowed("group network mode", modes, enabled, disabled, job));
+        problems.extend(check_allow_lists("group network mode", modes, enabled, disabled, job));
     }
     if let Some(pools) = &namespace.node_pool_configuration
-        && !is_allowed(&job.node_pool, pools)
+        && !is_pool_allowed(&job.node_pool, pools)
     {
         problems.push(format!("node pool {:?} is not allowed in namespace {:?}", job.node_pool, namespace.name));
     }
@@ -51,27 +51,27 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
 }
 
 /// Reports, in Nomad's wording, the values that are used but not allowed.
-fn disallowed<'a>(
-    what: &str,
+fn check_allow_lists<'a>(
+    kind: &str,
     used: impl Iterator<Item = &'a str>,
     enabled: &[String],
     disabled: &[String],
     job: &Job,
 ) -> Problems {
     let mut problems = Problems::default();
-    let lists = |list: &[String], word: &str| list.iter().any(|name| name == word);
-    let mut refused: Vec<&str> =
-        used.filter(|word| lists(disabled, word) || (!enabled.is_empty() && !lists(enabled, word))).collect();
-    refused.sort_unstable();
-    refused.dedup();
-    match refused.as_slice() {
+    let contains = |list: &[String], value: &str| list.iter().any(|name| name == value);
+    let mut rejected: Vec<&str> =
+        used.filter(|value| contains(disabled, value) || (!enabled.is_empty() && !contains(enabled, value))).collect();
+    rejected.sort_unstable();
+    rejected.dedup();
+    match rejected.as_slice() {
         [] => {}
-        [word] => problems.push(format!("used {what} {word:?} is not allowed in namespace {:?}", job.namespace)),
-        words => {
-            let words: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
+        [value] => problems.push(format!("used {kind} {value:?} is not allowed in namespace {:?}", job.namespace)),
+        values => {
+            let values: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
             problems.push(format!(
-                "used {what}s [{}] are not allowed in namespace {:?}",
-                words.join(" "),
+                "used {kind}s [{}] are not allowed in namespace {:?}",
+                values.join(" "),
                 job.namespace
             ));
         }
@@ -81,7 +81,7 @@ fn disallowed<'a>(
 
 /// Whether a namespace allows a node pool. Its default pool is always allowed; an empty allow list permits only that
 /// one.
-fn is_allowed(pool: &str, configuration: &NamespaceNodePoolConfiguration) -> bool {
+fn is_pool_allowed(pool: &str, configuration: &NamespaceNodePoolConfiguration) -> bool {
     let NamespaceNodePoolConfiguration { allowed, default, denied } = configuration;
     let default = if default.is_empty() { "default" } else { default };
     if pool == default {
@@ -114,7 +114,7 @@ mod tests {
             (rules("", None, &["a*"]), "arm", false),
             (rules("", None, &["a*"]), "gpu", true),
         ] {
-            assert_eq!(is_allowed(pool, &rules), expected, "{rules:?} {pool}");
+            assert_eq!(is_pool_allowed(pool, &rules), expected, "{rules:?} {pool}");
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::problems::Problems;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) fn of_group(group: &TaskGroup) -> Problems {
+pub(crate) fn check_group_services(group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
     let providers: BTreeSet<&str> = group
         .services
@@ -21,20 +21,20 @@ pub(crate) fn of_group(group: &TaskGroup) -> Problems {
         "Multiple service providers used: task group services must use the same provider",
     );
     let tasks: BTreeSet<&str> = group.tasks.iter().map(|task| task.name.as_str()).collect();
-    let known = |task: &str| tasks.contains(task);
+    let has_task = |task: &str| tasks.contains(task);
     for (index, service) in group.services.iter().enumerate() {
         let name = &service.name;
-        problems.nest(format_args!("Service[{index}] {name} validation failed"), check(service));
+        problems.push_nested(format_args!("Service[{index}] {name} validation failed"), check_service(service));
         if service.address_mode == "driver" {
             problems.push(format!(
                 "service {name:?} cannot use address_mode=\"driver\", only services defined in a \"task\" block can use this mode"
             ));
         }
-        if !service.task_name.is_empty() && !known(&service.task_name) {
+        if !service.task_name.is_empty() && !has_task(&service.task_name) {
             problems.push(format!("Service {name:?} refers to non-existent task {}", service.task_name));
         }
         for check in &service.checks {
-            if !check.task_name.is_empty() && !known(&check.task_name) {
+            if !check.task_name.is_empty() && !has_task(&check.task_name) {
                 problems.push(format!("Check {} invalid: refers to non-existent task {}", check.name, check.task_name));
             }
         }
@@ -43,14 +43,14 @@ pub(crate) fn of_group(group: &TaskGroup) -> Problems {
     problems
 }
 
-pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
+pub(crate) fn check_task_services(task: &Task, group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
-    let labels: BTreeSet<&str> = labels(&group.networks).chain(labels(&task.resources.networks)).collect();
+    let labels: BTreeSet<&str> = port_labels(&group.networks).chain(port_labels(&task.resources.networks)).collect();
     let mut missing_ports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (index, service) in task.services.iter().enumerate() {
         let name = &service.name;
-        problems.nest(format_args!("service[{index}] {name:?} validation failed"), check(service));
+        problems.push_nested(format_args!("service[{index}] {name:?} validation failed"), check_service(service));
         if service.address_mode == "alloc" {
             problems.push(format!(
                 "service {name:?} cannot use address_mode=\"alloc\", only services defined in a \"group\" block can use this mode"
@@ -64,11 +64,11 @@ pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
                 "service {name:?} cannot have \"connect\" block, only services defined in a \"group\" block can"
             ));
         }
-        let unknown = |port: &str, mode: &str| {
-            let number = mode == "driver" && port.parse::<u16>().is_ok();
-            !port.is_empty() && !number && !labels.contains(port)
+        let is_unknown_port = |port: &str, mode: &str| {
+            let is_port_number = mode == "driver" && port.parse::<u16>().is_ok();
+            !port.is_empty() && !is_port_number && !labels.contains(port)
         };
-        if unknown(&service.port_label, &service.address_mode) {
+        if is_unknown_port(&service.port_label, &service.address_mode) {
             missing_ports.entry(service.port_label.as_str()).or_default().insert(name);
         }
         let mut checks = BTreeSet::new();
@@ -76,7 +76,7 @@ pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
             if !checks.insert(&check.name) {
                 problems.push(format!("check {:?} is duplicate", check.name));
             }
-            if unknown(&check.port_label, &check.address_mode) && check.port_label.parse::<u16>().is_err() {
+            if is_unknown_port(&check.port_label, &check.address_mode) && check.port_label.parse::<u16>().is_err() {
                 missing_ports.entry(check.port_label.as_str()).or_default().insert(name);
             }
         }
@@ -89,7 +89,7 @@ pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
     problems
 }
 
-fn labels(networks: &[NetworkResource]) -> impl Iterator<Item = &str> {
+fn port_labels(networks: &[NetworkResource]) -> impl Iterator<Item = &str> {
     networks
         .iter()
         .flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports))
@@ -100,8 +100,8 @@ fn labels(networks: &[NetworkResource]) -> impl Iterator<Item = &str> {
 fn check_ports(service: &Service) -> Problems {
     let mut problems = Problems::default();
     for check in &service.checks {
-        let connects = matches!(check.kind.as_str(), "http" | "tcp" | "grpc");
-        if connects && check.port_label.is_empty() && service.port_label.is_empty() {
+        let needs_port = matches!(check.kind.as_str(), "http" | "tcp" | "grpc");
+        if needs_port && check.port_label.is_empty() && service.port_label.is_empty() {
             problems.push(format!(
                 "Check {} invalid: check requires a port but neither check nor service {:?} have a port",
                 check.name, service.name
@@ -111,9 +111,9 @@ fn check_ports(service: &Service) -> Problems {
     problems
 }
 
-fn check(service: &Service) -> Problems {
+fn check_service(service: &Service) -> Problems {
     let mut problems = Problems::default();
-    if !is_host_name(&without_references(&service.name)) {
+    if !is_host_name(&replace_references(&service.name)) {
         problems.push(format!(
             "Service name must be valid per RFC 1123 and can contain only alphanumeric characters or dashes and must be no longer than 63 characters: {:?}",
             service.name
@@ -135,21 +135,25 @@ fn check(service: &Service) -> Problems {
     if !matches!(provider, "" | "consul" | "nomad") {
         problems.push(format!("Service provider must be \"consul\", or \"nomad\"; not {provider:?}"));
     }
-    for each in &service.checks {
-        problems.nest(
-            format_args!("Check {} invalid", each.name),
-            if provider == "nomad" { nomad_check(each) } else { consul_check(each) },
+    for service_check in &service.checks {
+        problems.push_nested(
+            format_args!("Check {} invalid", service_check.name),
+            if provider == "nomad" {
+                validate_nomad_check(service_check)
+            } else {
+                validate_consul_check(service_check)
+            },
         );
     }
     problems
 }
 
-fn nomad_check(check: &ServiceCheck) -> Problems {
+fn validate_nomad_check(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     if !matches!(check.kind.as_str(), "http" | "tcp") {
         problems.push(format!("invalid check type ({:?}), must be one of tcp, http", check.kind));
     }
-    for (given, name) in [
+    for (is_set, name) in [
         (check.address_mode == "driver", "address_mode = driver"),
         (check.expose, "expose"),
         (check.on_update == "ignore_warnings", "on_update = ignore_warnings"),
@@ -158,15 +162,15 @@ fn nomad_check(check: &ServiceCheck) -> Problems {
         (check.failures_before_warning != 0, "failures_before_warning"),
         (!check.tls_server_name.is_empty(), "tls_server_name"),
     ] {
-        if given {
+        if is_set {
             problems.push(format!("{name} may only be set for Consul service checks"));
         }
     }
-    problems.extend(common_check(check));
+    problems.extend(validate_common_check_fields(check));
     problems
 }
 
-fn consul_check(check: &ServiceCheck) -> Problems {
+fn validate_consul_check(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     match check.kind.as_str() {
         "http" | "tcp" | "grpc" => {}
@@ -185,11 +189,11 @@ fn consul_check(check: &ServiceCheck) -> Problems {
         check.expose && check.kind != "http" && check.kind != "grpc",
         "expose may only be set on HTTP or gRPC checks",
     );
-    problems.extend(common_check(check));
+    problems.extend(validate_common_check_fields(check));
     problems
 }
 
-fn common_check(check: &ServiceCheck) -> Problems {
+fn validate_common_check_fields(check: &ServiceCheck) -> Problems {
     let mut problems = Problems::default();
     if check.interval.0 == 0 {
         problems.push(format!("missing required value interval. Interval cannot be less than {MIN_INTERVAL}"));
@@ -204,14 +208,14 @@ fn common_check(check: &ServiceCheck) -> Problems {
     if check.kind == "http" {
         problems.push_if(check.path.is_empty(), "http type must have http path");
         // A colon before the first slash ends a scheme; one in the query does not.
-        let first = check.path.split(['/', '?', '#']).next().unwrap_or_default();
-        problems.push_if(first.contains(':'), "relative http path required");
+        let first_segment = check.path.split(['/', '?', '#']).next().unwrap_or_default();
+        problems.push_if(first_segment.contains(':'), "relative http path required");
     }
     problems
 }
 
 /// Replaces every `${…}` with a valid placeholder, because only the client can resolve it.
-fn without_references(name: &str) -> String {
+fn replace_references(name: &str) -> String {
     let mut text = String::new();
     let mut rest = name;
     while let Some((before, after)) = rest.split_once("${") {
@@ -236,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn service_names_are_host_names_but_for_references() {
+    fn service_names_must_be_host_names_apart_from_references() {
         for (name, expected) in [
             ("web", true),
             ("web-${attr.unique.hostname}-1", true),
@@ -245,7 +249,7 @@ mod tests {
             ("", false),
             ("${NOMAD_JOB_NAME}", true),
         ] {
-            assert_eq!(is_host_name(&without_references(name)), expected, "{name}");
+            assert_eq!(is_host_name(&replace_references(name)), expected, "{name}");
         }
     }
 }

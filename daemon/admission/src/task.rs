@@ -24,19 +24,19 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
             problems.push(error);
         }
     }
-    problems.extend(stop_timeouts(task, group, kind));
-    problems.extend(resources(&task.resources));
-    problems.extend(logs(&task.log_config, group.ephemeral_disk.size_mb));
-    problems.extend(constraint::constraints(&task.constraints));
+    problems.extend(check_stop_timeouts(task, group, kind));
+    problems.extend(check_resources(&task.resources));
+    problems.extend(check_log_config(&task.log_config, group.ephemeral_disk.size_mb));
+    problems.extend(constraint::check_constraints(&task.constraints));
     for (index, Constraint { operand, .. }) in task.constraints.iter().enumerate() {
         if matches!(operand.as_str(), "distinct_hosts" | "distinct_property") {
             problems.push(format!("Constraint {} has disallowed Operand at task level: {operand}", index + 1));
         }
     }
-    problems.extend(constraint::affinities(&task.affinities, kind));
-    problems.extend(service::of_task(task, group));
-    problems.extend(volume::of_task(task, group));
-    problems.extend(template::of_task(task));
+    problems.extend(constraint::check_affinities(&task.affinities, kind));
+    problems.extend(service::check_task_services(task, group));
+    problems.extend(volume::check_task_volumes(task, group));
+    problems.extend(template::check_task_templates(task));
     problems.extend(task_inputs::check(task));
     problems.extend(identity::check(task, context));
     if let Some(TaskLifecycle { hook, sidecar: _ }) = &task.lifecycle
@@ -48,7 +48,7 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
 }
 
 /// Checks `kill_timeout` and `shutdown_delay`.
-fn stop_timeouts(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
+fn check_stop_timeouts(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
     let mut problems = Problems::default();
     if task.kill_timeout.0 < 0 {
         problems.push("KillTimeout must be a positive value");
@@ -65,7 +65,7 @@ fn stop_timeouts(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
     problems
 }
 
-fn resources(resources: &Resources) -> Problems {
+fn check_resources(resources: &Resources) -> Problems {
     let Resources {
         cpu,
         cores,
@@ -95,9 +95,9 @@ fn resources(resources: &Resources) -> Problems {
             device.name.is_empty(),
             "device name must be given as one of the following: type, vendor/type, or vendor/type/name",
         );
-        inner.extend(constraint::constraints(&device.constraints));
-        inner.extend(constraint::affinities(&device.affinities, JobType::Service));
-        problems.nest(format_args!("device {} failed validation", index + 1), inner);
+        inner.extend(constraint::check_constraints(&device.constraints));
+        inner.extend(constraint::check_affinities(&device.affinities, JobType::Service));
+        problems.push_nested(format_args!("device {} failed validation", index + 1), inner);
     }
     if !matches!(memory_max_mb, -1 | 0) && memory_max_mb < memory_mb {
         problems
@@ -110,7 +110,7 @@ fn resources(resources: &Resources) -> Problems {
     problems
 }
 
-fn logs(logs: &LogConfig, disk_mb: i64) -> Problems {
+fn check_log_config(logs: &LogConfig, disk_mb: i64) -> Problems {
     let LogConfig { disabled: _, max_file_size_mb, max_files } = logs;
     let mut problems = Problems::default();
     if *max_files < 1 {
@@ -119,9 +119,9 @@ fn logs(logs: &LogConfig, disk_mb: i64) -> Problems {
     if *max_file_size_mb < 1 {
         problems.push(format!("minimum file size is 1MB; got {max_file_size_mb}"));
     }
-    let needed = max_files.saturating_mul(*max_file_size_mb);
-    if needed >= disk_mb {
-        problems.push(format!("log storage ({needed} MB) must be less than requested disk capacity ({disk_mb} MB)"));
+    let needed_mb = max_files.saturating_mul(*max_file_size_mb);
+    if needed_mb >= disk_mb {
+        problems.push(format!("log storage ({needed_mb} MB) must be less than requested disk capacity ({disk_mb} MB)"));
     }
     problems
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use nomadd_model::Task;
 
 use crate::problems::Problems;
-use crate::template::{escapes, escapes_depth};
+use crate::template::{escapes_alloc_dir, escapes_depth};
 
 pub(crate) fn check(task: &Task) -> Problems {
     let mut problems = Problems::default();
@@ -16,8 +16,8 @@ pub(crate) fn check(task: &Task) -> Problems {
         } else if let Err(error) = nomadd_taskconfig::artifact::validate(artifact) {
             inner.push(error.to_string());
         }
-        inner.push_if(escapes(&artifact.relative_dest), "destination escapes allocation directory");
-        problems.nest(format_args!("Artifact {number} validation failed"), inner);
+        inner.push_if(escapes_alloc_dir(&artifact.relative_dest), "destination escapes allocation directory");
+        problems.push_nested(format_args!("Artifact {number} validation failed"), inner);
     }
     if let Some(payload) = &task.dispatch_payload {
         problems.push_if(
@@ -32,7 +32,7 @@ pub(crate) fn check(task: &Task) -> Problems {
         if !(1..=128).contains(&name.len()) || name.contains(|c: char| c.is_whitespace() || c.is_control()) {
             inner.push(format!("invalid name {name:?}: use 1 to 128 characters without white space"));
         }
-        problems.nest(format_args!("Action {name:?} validation failed"), inner);
+        problems.push_nested(format_args!("Action {name:?} validation failed"), inner);
         if !names.insert(name) {
             problems.push(format!("Action {name:?} defined multiple times"));
         }

@@ -7,11 +7,11 @@ use nomadd_template::Engine;
 
 use crate::problems::Problems;
 
-pub(crate) fn of_task(task: &Task) -> Problems {
+pub(crate) fn check_task_templates(task: &Task) -> Problems {
     let mut problems = Problems::default();
     let mut destinations = BTreeMap::new();
     for (number, template) in (1..).zip(&task.templates) {
-        problems.nest(format_args!("Template {number} validation failed"), check(template));
+        problems.push_nested(format_args!("Template {number} validation failed"), check_template(template));
         if let Some(other) = destinations.insert(&template.dest_path, number) {
             problems.push(format!("Template {number} has same destination as {other}"));
         }
@@ -19,9 +19,9 @@ pub(crate) fn of_task(task: &Task) -> Problems {
     problems
 }
 
-fn check(template: &Template) -> Problems {
+fn check_template(template: &Template) -> Problems {
     let Template { dest_path, embedded_tmpl, source_path, perms, .. } = template;
-    let mut problems = change_mode(template);
+    let mut problems = check_change_mode(template);
     problems.push_if(
         source_path.is_empty() && embedded_tmpl.is_empty(),
         "Must specify a source path or have an embedded template",
@@ -31,7 +31,7 @@ fn check(template: &Template) -> Problems {
         "Must specify either a source path or an embedded template, not both",
     );
     problems.push_if(dest_path.is_empty(), "Must specify a destination for the template");
-    problems.push_if(escapes(dest_path), "destination escapes allocation directory");
+    problems.push_if(escapes_alloc_dir(dest_path), "destination escapes allocation directory");
     problems.push_if(template.splay.0 < 0, "Must specify positive splay value");
     if !perms.is_empty() && !u32::from_str_radix(perms, 8).is_ok_and(|mode| mode <= 0o1777) {
         problems.push(format!(
@@ -56,7 +56,7 @@ fn check(template: &Template) -> Problems {
     problems
 }
 
-fn change_mode(template: &Template) -> Problems {
+fn check_change_mode(template: &Template) -> Problems {
     let mut problems = Problems::default();
     match template.change_mode.as_str() {
         "noop" | "restart" => {}
@@ -77,7 +77,7 @@ fn change_mode(template: &Template) -> Problems {
 }
 
 /// Whether a path, relative to the task directory, leads outside the allocation directory. The node resolves links.
-pub(crate) fn escapes(path: &str) -> bool {
+pub(crate) fn escapes_alloc_dir(path: &str) -> bool {
     escapes_depth(path, 1)
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn escapes_depth(path: &str, mut depth: usize) -> bool {
 mod tests {
     use super::*;
 
-    fn problems(change: impl Fn(&mut Template)) -> String {
+    fn errors_after(change: impl Fn(&mut Template)) -> String {
         let mut template = Template {
             change_mode: "restart".into(),
             dest_path: "local/a".into(),
@@ -102,19 +102,19 @@ mod tests {
             ..Template::default()
         };
         change(&mut template);
-        check(&template).into_texts().join("\n")
+        check_template(&template).into_messages().join("\n")
     }
 
     #[test]
-    fn a_syntax_error_names_template_line_and_column() {
-        assert_eq!(problems(|_| ()), "");
-        let found = problems(|template| template.embedded_tmpl = "a\n{{ nope 1 }}".into());
+    fn syntax_error_reports_the_template_line_and_column() {
+        assert_eq!(errors_after(|_| ()), "");
+        let found = errors_after(|template| template.embedded_tmpl = "a\n{{ nope 1 }}".into());
         assert!(["local/a", "line 2", "column", "nope"].iter().all(|part| found.contains(part)), "{found}");
     }
 
     #[test]
-    fn a_destination_may_leave_the_task_but_not_the_allocation() {
-        assert!(!escapes("../alloc/data/x") && !escapes("/etc/x"));
-        assert!(problems(|template| template.dest_path = "local/../../../x".into()).contains("escapes"));
+    fn destination_must_stay_inside_the_allocation_directory() {
+        assert!(!escapes_alloc_dir("../alloc/data/x") && !escapes_alloc_dir("/etc/x"));
+        assert!(errors_after(|template| template.dest_path = "local/../../../x".into()).contains("escapes"));
     }
 }

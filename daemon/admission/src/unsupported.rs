@@ -9,13 +9,13 @@ use nomadd_model::{Job, NetworkResource, Service, Task, TaskGroup};
 use crate::problems::Problems;
 
 pub(crate) fn check(job: &Job) -> Problems {
-    let mut unsupported = Unsupported { location: String::new(), problems: Problems::default() };
-    unsupported.reject_if(job.multiregion.is_some(), "multiregion");
-    unsupported.reject_if(is_non_default(&job.consul_namespace), "consul_namespace");
+    let mut checker = FeatureChecker { location: String::new(), problems: Problems::default() };
+    checker.reject_if(job.multiregion.is_some(), "multiregion");
+    checker.reject_if(is_non_default(&job.consul_namespace), "consul_namespace");
     for group in &job.task_groups {
-        unsupported.group(group);
+        checker.check_group(group);
     }
-    unsupported.problems
+    checker.problems
 }
 
 /// Whether a name is neither empty nor `default`.
@@ -23,12 +23,12 @@ fn is_non_default(text: &str) -> bool {
     !matches!(text, "" | "default")
 }
 
-struct Unsupported {
+struct FeatureChecker {
     location: String,
     problems: Problems,
 }
 
-impl Unsupported {
+impl FeatureChecker {
     fn reject_if(&mut self, is_set: bool, block: &str) {
         if is_set {
             let location = &self.location;
@@ -36,19 +36,19 @@ impl Unsupported {
         }
     }
 
-    fn group(&mut self, group: &TaskGroup) {
+    fn check_group(&mut self, group: &TaskGroup) {
         self.location = format!("group {:?}: ", group.name);
-        self.consul(group.consul.as_ref());
+        self.check_consul(group.consul.as_ref());
         for service in &group.services {
-            self.service(service);
+            self.check_service(service);
         }
         for task in &group.tasks {
             self.location = format!("group {:?}, task {:?}: ", group.name, task.name);
-            self.task(task);
+            self.check_task(task);
         }
     }
 
-    fn task(&mut self, task: &Task) {
+    fn check_task(&mut self, task: &Task) {
         for mount in &task.volume_mounts {
             self.reject_if(!mount.se_linux_label.is_empty(), "selinux_label in a volume_mount");
         }
@@ -60,16 +60,16 @@ impl Unsupported {
             numa.is_some_and(|numa| !matches!(numa.affinity.as_str(), "" | "none")),
             "numa in the resources block",
         );
-        self.consul(task.consul.as_ref());
+        self.check_consul(task.consul.as_ref());
         for network in &task.resources.networks {
-            self.old_network(network);
+            self.check_task_network(network);
         }
         for service in &task.services {
-            self.service(service);
+            self.check_service(service);
         }
     }
 
-    fn service(&mut self, service: &Service) {
+    fn check_service(&mut self, service: &Service) {
         let name = &service.name;
         self.reject_if(service.connect.is_some(), &format!("connect of service {name:?}"));
         self.reject_if(service.identity.is_some(), &format!("identity of service {name:?}"));
@@ -77,16 +77,16 @@ impl Unsupported {
     }
 
     /// Checks a deprecated task-level network, which only supports ports.
-    fn old_network(&mut self, network: &NetworkResource) {
+    fn check_task_network(&mut self, network: &NetworkResource) {
         let mode = network.mode.as_str();
-        let which = "in the network block of a task (set it in the group's network block)";
-        self.reject_if(!matches!(mode, "" | "host" | "bridge"), &format!("mode {mode:?} {which}"));
-        self.reject_if(network.dns.is_some(), &format!("dns {which}"));
-        self.reject_if(!network.hostname.is_empty(), &format!("hostname {which}"));
-        self.reject_if(network.cni.is_some(), &format!("cni {which}"));
+        let suffix = "in the network block of a task (set it in the group's network block)";
+        self.reject_if(!matches!(mode, "" | "host" | "bridge"), &format!("mode {mode:?} {suffix}"));
+        self.reject_if(network.dns.is_some(), &format!("dns {suffix}"));
+        self.reject_if(!network.hostname.is_empty(), &format!("hostname {suffix}"));
+        self.reject_if(network.cni.is_some(), &format!("cni {suffix}"));
     }
 
-    fn consul(&mut self, consul: Option<&Consul>) {
+    fn check_consul(&mut self, consul: Option<&Consul>) {
         let Some(Consul { namespace, cluster, partition }) = consul else { return };
         self.reject_if(is_non_default(namespace), "namespace in the consul block");
         self.reject_if(is_non_default(cluster), "cluster in the consul block");

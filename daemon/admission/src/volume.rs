@@ -1,4 +1,4 @@
-//! Validates a group's volumes, its tasks' volume mounts, and `csi_plugin` blocks.
+//! Validates a group's volumes, its tasks' volume mounts, and `check_csi_plugin` blocks.
 
 use std::path::Path;
 
@@ -10,9 +10,9 @@ use nomadd_model::{
 use crate::problems::Problems;
 
 /// Nomad's mount propagation modes.
-const PROPAGATION: [&str; 4] = ["", "private", "host-to-task", "bidirectional"];
+const PROPAGATION_MODES: [&str; 4] = ["", "private", "host-to-task", "bidirectional"];
 
-pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
+pub(crate) fn check_group_volumes(group: &TaskGroup, kind: JobType) -> Problems {
     let mut problems = Problems::default();
     for (name, volume) in &group.volumes {
         let VolumeRequest { source, mount_options, access_mode, attachment_mode, per_alloc, kind: volume_kind, .. } =
@@ -37,10 +37,10 @@ pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
             }
         }
         if volume.is_csi() {
-            volume_problems.extend(csi_request(volume));
+            volume_problems.extend(check_csi_request(volume));
         }
         if let Some(block) = &volume.create {
-            volume_problems.extend(create(volume, block));
+            volume_problems.extend(check_create_block(volume, block));
         }
         if source.replace(ALLOC_INDEX_PLACEHOLDER, "").contains("${") {
             volume_problems
@@ -52,15 +52,15 @@ pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
         let per_alloc = &volume.is_per_allocation();
         volume_problems
             .push_if(*per_alloc && kind.is_system(), "volume cannot be per_alloc for system or sysbatch jobs");
-        let canaries = group.update.as_ref().is_some_and(|UpdateStrategy { canary, .. }| *canary > 0);
-        volume_problems.push_if(*per_alloc && canaries, "volume cannot be per_alloc when canaries are in use");
-        problems.nest(format_args!("Task group volume validation for {name} failed"), volume_problems);
+        let has_canaries = group.update.as_ref().is_some_and(|UpdateStrategy { canary, .. }| *canary > 0);
+        volume_problems.push_if(*per_alloc && has_canaries, "volume cannot be per_alloc when canaries are in use");
+        problems.push_nested(format_args!("Task group volume validation for {name} failed"), volume_problems);
     }
     problems
 }
 
 /// Empty modes are allowed: they default to those of the registered volume.
-fn csi_request(volume: &VolumeRequest) -> Problems {
+fn check_csi_request(volume: &VolumeRequest) -> Problems {
     let mut problems = Problems::default();
     problems.push_if(volume.sticky, "CSI volumes cannot be set to sticky");
     match volume.attachment_mode.as_str() {
@@ -82,7 +82,7 @@ fn csi_request(volume: &VolumeRequest) -> Problems {
     problems
 }
 
-fn create(volume: &VolumeRequest, block: &VolumeCreate) -> Problems {
+fn check_create_block(volume: &VolumeRequest, block: &VolumeCreate) -> Problems {
     let VolumeCreate { plugin_id, capacity_min, capacity_max, parameters: _, force_detach_after } = block;
     let mut problems = Problems::default();
     problems.push_if(volume.is_csi() && plugin_id.is_empty(), "the create block of a CSI volume needs a plugin_id");
@@ -97,7 +97,7 @@ fn create(volume: &VolumeRequest, block: &VolumeCreate) -> Problems {
     problems
 }
 
-fn csi_plugin(plugin: &TaskCSIPluginConfig) -> Problems {
+fn check_csi_plugin(plugin: &TaskCSIPluginConfig) -> Problems {
     let TaskCSIPluginConfig { id, kind, mount_dir, stage_publish_base_dir, health_timeout } = plugin;
     let mut problems = Problems::default();
     problems.push_if(id.is_empty(), "CSIPluginConfig must have a non-empty PluginID");
@@ -119,8 +119,8 @@ fn csi_plugin(plugin: &TaskCSIPluginConfig) -> Problems {
     problems
 }
 
-pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
-    let mut problems = task.csi_plugin_config.as_ref().map(csi_plugin).unwrap_or_default();
+pub(crate) fn check_task_volumes(task: &Task, group: &TaskGroup) -> Problems {
+    let mut problems = task.csi_plugin_config.as_ref().map(check_csi_plugin).unwrap_or_default();
     for (index, mount) in task.volume_mounts.iter().enumerate() {
         let VolumeMount { destination, propagation_mode, volume, read_only: _, se_linux_label: _ } = mount;
         if volume.is_empty() {
@@ -131,7 +131,7 @@ pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
         if destination.is_empty() {
             problems.push(format!("Volume Mount ({index}) has no destination"));
         }
-        if !PROPAGATION.contains(&propagation_mode.as_str()) {
+        if !PROPAGATION_MODES.contains(&propagation_mode.as_str()) {
             problems.push(format!("Volume Mount ({index}) has an invalid propagation mode: {propagation_mode:?}"));
         }
     }

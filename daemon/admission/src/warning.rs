@@ -14,21 +14,21 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
     let mut warnings = Vec::new();
     let nodes = context.scope.nodes();
     for group in &job.task_groups {
-        let of_group = group_warnings(job, group);
-        if !of_group.is_empty() {
-            let text = crate::error_text(&of_group);
+        let group_messages = group_warnings(job, group);
+        if !group_messages.is_empty() {
+            let text = crate::error_text(&group_messages);
             warnings.push(format!("Group {:?} has warnings: {text}", group.name));
         }
     }
-    let promoted = |group: &&TaskGroup| group.update.as_ref().is_some_and(|update| update.auto_promote);
-    let promoting = job.task_groups.iter().filter(promoted).count();
-    if promoting > 0 && promoting < job.task_groups.len() {
+    let has_auto_promote = |group: &&TaskGroup| group.update.as_ref().is_some_and(|update| update.auto_promote);
+    let auto_promote_groups = job.task_groups.iter().filter(has_auto_promote).count();
+    if auto_promote_groups > 0 && auto_promote_groups < job.task_groups.len() {
         warnings.push("auto_promote must be true for all groups to enable automatic promotion".into());
     }
     if job.periodic.as_ref().is_some_and(|periodic| !periodic.spec.is_empty()) {
         warnings.push("cron is deprecated and may be removed in a future release. Use crons instead".into());
     }
-    if !oversubscription(job, context) {
+    if !is_oversubscription_enabled(job, context) {
         for group in &job.task_groups {
             for task in group.tasks.iter().filter(|task| task.resources.memory_max_mb != 0) {
                 warnings.push(format!(
@@ -39,9 +39,9 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
         }
     }
     for group in &job.task_groups {
-        warnings.extend(shutdown_delay(group));
+        warnings.extend(shutdown_delay_warning(group));
     }
-    warnings.extend(no_effect::of_job(job));
+    warnings.extend(no_effect::job_warnings(job));
     warnings.extend(comparisons::check(job, &nodes));
     warnings.extend(references::check(job, &nodes));
     warnings.extend(limits::check(job, &nodes));
@@ -49,7 +49,7 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
 }
 
 /// Whether tasks may use more memory than they reserve, in the job's node pool.
-fn oversubscription(job: &Job, context: &AdmissionContext<'_>) -> bool {
+fn is_oversubscription_enabled(job: &Job, context: &AdmissionContext<'_>) -> bool {
     let pool_setting = context.scope.node_pool(&job.node_pool);
     let pool_setting = pool_setting.and_then(|pool| pool.scheduler_configuration.as_ref());
     let pool_setting = pool_setting.and_then(|configuration| configuration.memory_oversubscription_enabled);
@@ -81,42 +81,43 @@ fn group_warnings(job: &Job, group: &TaskGroup) -> Vec<String> {
         warnings
             .push("mbits has been deprecated as of Nomad 0.12.0. Please remove mbits from the network block".into());
     }
-    warnings.extend(no_effect::of_group(group));
+    warnings.extend(no_effect::group_warnings(group));
     for task in &group.tasks {
-        let mut of_task = crate::identity::warnings(task);
-        of_task.extend(nomadd_taskconfig::check(&task.driver, &Value::Object(task.config.clone())).unwrap_or_default());
-        of_task.extend(no_effect::of_task(job, task));
+        let mut task_warnings = crate::identity::warnings(task);
+        task_warnings
+            .extend(nomadd_taskconfig::check(&task.driver, &Value::Object(task.config.clone())).unwrap_or_default());
+        task_warnings.extend(no_effect::task_warnings(job, task));
         if task.resources.iops > 0 {
-            of_task
+            task_warnings
                 .push("IOPS has been deprecated as of Nomad 0.9.0. Please remove IOPS from resource block.".to_owned());
         }
         if !task.resources.networks.is_empty() {
-            of_task.push(
+            task_warnings.push(
                 "task network resources have been deprecated as of Nomad 0.12.0. Please configure networking via group network block."
                     .to_owned(),
             );
         }
         if task.resources.networks.iter().any(|network| network.mbits > 0) {
-            of_task.push(
+            task_warnings.push(
                 "mbits has been deprecated as of Nomad 0.12.0. Please remove mbits from the network block".to_owned(),
             );
         }
         if task.templates.iter().any(|template| template.vault_grace.0 != 0) {
-            of_task.push("VaultGrace has been deprecated as of Nomad 0.11 and ignored since Vault 0.5. Please remove VaultGrace / vault_grace from template block.".to_owned());
+            task_warnings.push("VaultGrace has been deprecated as of Nomad 0.11 and ignored since Vault 0.5. Please remove VaultGrace / vault_grace from template block.".to_owned());
         }
-        if !of_task.is_empty() {
-            warnings.push(format!("Task {:?} has warnings: {}", task.name, crate::error_text(&of_task)));
+        if !task_warnings.is_empty() {
+            warnings.push(format!("Task {:?} has warnings: {}", task.name, crate::error_text(&task_warnings)));
         }
     }
     warnings
 }
 
 /// Without a shutdown delay, a service drops requests while it stops.
-fn shutdown_delay(group: &TaskGroup) -> Option<String> {
+fn shutdown_delay_warning(group: &TaskGroup) -> Option<String> {
     let services = group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)).count();
-    let delayed = group.shutdown_delay.is_some_and(|delay| delay.0 > 0)
+    let has_delay = group.shutdown_delay.is_some_and(|delay| delay.0 > 0)
         || group.tasks.iter().any(|task| task.shutdown_delay.0 > 0);
-    (services > 0 && !delayed).then(|| {
+    (services > 0 && !has_delay).then(|| {
         let name = &group.name;
         format!("group {name:?} defines services, but neither the group nor any of its tasks have shutdown_delay set")
     })

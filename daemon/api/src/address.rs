@@ -57,7 +57,7 @@ impl FromStr for Address {
         if let Some(path) = text.strip_prefix("unix://") {
             return if path.is_empty() { Err(invalid()) } else { Ok(Self::Unix(path.into())) };
         }
-        let (encrypted, rest) = match text.strip_prefix("https://") {
+        let (is_tls, rest) = match text.strip_prefix("https://") {
             Some(rest) => (true, rest),
             None => (false, text.strip_prefix("http://").unwrap_or(text)),
         };
@@ -73,12 +73,12 @@ impl FromStr for Address {
                 None => (rest, None),
             },
         };
-        let port = port.map_or(Ok(if encrypted { 443 } else { 80 }), str::parse).map_err(|_| invalid())?;
+        let port = port.map_or(Ok(if is_tls { 443 } else { 80 }), str::parse).map_err(|_| invalid())?;
         if host.is_empty() {
             return Err(invalid());
         }
         let host = host.to_owned();
-        Ok(if encrypted { Self::Tls { host, port } } else { Self::Tcp { host, port } })
+        Ok(if is_tls { Self::Tls { host, port } } else { Self::Tcp { host, port } })
     }
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_or_refused() {
+    fn parses_valid_addresses_and_rejects_invalid_ones() {
         for (text, expected) in [
             ("http://127.0.0.1:4646", "http://127.0.0.1:4646"),
             ("http://[::1]:4646/", "http://[::1]:4646"),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_taken_out_of_the_address_and_never_shown() {
+    fn credentials_are_split_from_the_address_and_never_shown() {
         for (text, expected, user) in [
             ("http://ann:s%40crt@node-1:4646", "http://node-1:4646", Some("ann:s@crt")),
             ("https://ann@node-1", "https://node-1:443", Some("ann")),
@@ -125,7 +125,11 @@ mod tests {
             ("unix:///run/a@b.sock", "unix:///run/a@b.sock", None),
         ] {
             let (address, basic) = Address::with_user(text).unwrap();
-            assert_eq!((address.to_string().as_str(), basic), (expected, user.map(BasicAuth::of)), "{text}");
+            assert_eq!(
+                (address.to_string().as_str(), basic),
+                (expected, user.map(BasicAuth::from_credentials)),
+                "{text}"
+            );
         }
         let parse_error = "http://ann:secret@x".parse::<Address>().unwrap_err();
         for invalid in [Address::with_user("http://ann:secret@a b").unwrap_err(), parse_error] {

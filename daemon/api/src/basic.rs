@@ -15,11 +15,17 @@ impl std::fmt::Debug for BasicAuth {
 
 impl BasicAuth {
     /// `USER:PASSWORD`, or a user without a password (`NOMAD_HTTP_AUTH`).
-    pub fn of(text: &str) -> Self {
+    pub fn from_credentials(text: &str) -> Self {
         let (name, password) = text.split_once(':').unwrap_or((text, ""));
         Self::new(name, password)
     }
-    /// Like [`Self::of`], for the percent-encoded credentials of a URL.
+    /// The former name of [`Self::from_credentials`].
+    #[deprecated(note = "renamed to `from_credentials`")]
+    pub fn of(text: &str) -> Self {
+        Self::from_credentials(text)
+    }
+
+    /// Like [`Self::from_credentials`], for the percent-encoded credentials of a URL.
     pub(crate) fn from_url_credentials(text: &str) -> Self {
         let decode = |text| percent_decode_str(text).decode_utf8_lossy();
         let (name, password) = text.split_once(':').unwrap_or((text, ""));
@@ -39,11 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_and_a_password_become_a_header_that_is_not_shown() {
+    fn encodes_the_header_and_redacts_it_in_debug_output() {
         // The example of RFC 7617.
-        assert_eq!(BasicAuth::of("Aladdin:open sesame").value(), "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
-        assert_eq!(BasicAuth::from_url_credentials("Aladdin:open%20sesame"), BasicAuth::of("Aladdin:open sesame"));
-        assert_eq!(BasicAuth::of("ann"), BasicAuth::of("ann:"));
-        assert_eq!(format!("{:?}", BasicAuth::of("ann:x")), "BasicAuth");
+        assert_eq!(BasicAuth::from_credentials("Aladdin:open sesame").value(), "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
+        assert_eq!(
+            BasicAuth::from_url_credentials("Aladdin:open%20sesame"),
+            BasicAuth::from_credentials("Aladdin:open sesame")
+        );
+        assert_eq!(BasicAuth::from_credentials("ann"), BasicAuth::from_credentials("ann:"));
+        assert_eq!(format!("{:?}", BasicAuth::from_credentials("ann:x")), "BasicAuth");
     }
 }

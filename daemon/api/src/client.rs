@@ -93,7 +93,7 @@ impl Request {
     fn new(method: Method, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), parameters: Vec::new(), headers: Vec::new(), body: Bytes::new() }
     }
-    /// Creates a GET request. `path` starts with `/v1/` and is already escaped (see [`segment`]).
+    /// Creates a GET request. `path` starts with `/v1/` and is already escaped (see [`encode_path_segment`]).
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path)
     }
@@ -139,7 +139,7 @@ impl Request {
         self.body = body.into();
         self
     }
-    fn has(&self, name: &str) -> bool {
+    fn has_parameter(&self, name: &str) -> bool {
         self.parameters.iter().any(|(key, _)| key == name)
     }
     fn has_header(&self, name: &str) -> bool {
@@ -148,7 +148,7 @@ impl Request {
 }
 
 /// Escapes one segment of a path, such as a job's id.
-pub fn segment(text: &str) -> String {
+pub fn encode_path_segment(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
@@ -166,16 +166,16 @@ impl Client {
             target.push(separator);
             target.push_str(name);
             target.push('=');
-            target.push_str(&segment(value));
+            target.push_str(&encode_path_segment(value));
             separator = '&';
         };
         for (name, value) in &request.parameters {
             add(name, value);
         }
-        if !self.region.is_empty() && !request.has("region") {
+        if !self.region.is_empty() && !request.has_parameter("region") {
             add("region", &self.region);
         }
-        if !self.namespace.is_empty() && !request.has("namespace") {
+        if !self.namespace.is_empty() && !request.has_parameter("namespace") {
             add("namespace", &self.namespace);
         }
         target
@@ -239,7 +239,7 @@ impl Client {
 
     /// Sends a request and returns the response with its body unread. A status other than 2xx is an error.
     pub async fn send(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
-        let response = self.send_any(request).await?;
+        let response = self.send_unchecked(request).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -249,13 +249,19 @@ impl Client {
         Err(ApiError::Status { status, body: String::from_utf8_lossy(&body).trim().to_owned() })
     }
 
-    /// Like [`Self::send`], but accepts any status.
+    /// The former name of [`Self::send_unchecked`].
+    #[deprecated(note = "renamed to `send_unchecked`")]
     pub async fn send_any(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
+        self.send_unchecked(request).await
+    }
+
+    /// Like [`Self::send`], but accepts any status.
+    pub async fn send_unchecked(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
         let stream = self.connect(&request).await?;
         let description = self.describe_request(&request);
-        let broken = |error: hyper::Error| self.connection_error(&description, Box::new(error));
+        let connection_error = |error: hyper::Error| self.connection_error(&description, Box::new(error));
         let (mut sender, connection) =
-            nomadd_http1::handshake(stream, nomadd_http1::Options::default()).await.map_err(broken)?;
+            nomadd_http1::handshake(stream, nomadd_http1::Options::default()).await.map_err(connection_error)?;
         // The connection task ends when the response has been read or dropped.
         tokio::spawn(connection);
         let mut builder = hyper::Request::builder()
@@ -276,7 +282,7 @@ impl Client {
             builder = builder.header(name, value);
         }
         let prepared = builder.body(Full::new(request.body)).map_err(|error| ApiError::Broken(Box::new(error)))?;
-        sender.send_request(prepared).await.map_err(broken)
+        sender.send_request(prepared).await.map_err(connection_error)
     }
 
     /// Sends a request and reads the whole response.
@@ -333,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_page_may_begin_with_any_letter() {
+    fn page_token_may_contain_non_ascii_characters() {
         let response = Response::builder().header("X-Nomad-NextToken", "default.jäger").body(()).unwrap();
         assert_eq!(meta(&response).next_token, "default.jäger");
     }

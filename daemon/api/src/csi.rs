@@ -6,12 +6,12 @@ use nomadd_model::{
 };
 
 use crate::list::true_or_empty;
-use crate::{ApiError, Client, ListOptions, Request, segment};
+use crate::{ApiError, Client, ListOptions, Request, encode_path_segment};
 
 const SNAPSHOTS: &str = "/v1/volumes/snapshot";
 
 fn route(id: &str, operation: &str) -> String {
-    format!("/v1/volume/csi/{}{operation}", segment(id))
+    format!("/v1/volume/csi/{}{operation}", encode_path_segment(id))
 }
 
 /// Secrets go in a header, because URLs are logged.
@@ -31,7 +31,7 @@ impl Client {
 
     /// Reads a CSI plugin.
     pub async fn csi_plugin(&self, id: &str) -> Result<CSIPlugin, ApiError> {
-        self.value(Request::get(format!("/v1/plugin/csi/{}", segment(id)))).await
+        self.value(Request::get(format!("/v1/plugin/csi/{}", encode_path_segment(id)))).await
     }
 
     /// Lists CSI volumes: those whose ID begins with `prefix` and that are in use on a node. Either may be empty.

@@ -53,7 +53,7 @@ impl Client {
     /// Runs a command inside a task; `request` is a GET of `/v1/client/allocation/ID/exec` with its parameters.
     pub async fn exec(&self, request: Request) -> Result<ExecSession, ApiError> {
         let description = self.describe_request(&request);
-        let broken = |error: tokio_tungstenite::tungstenite::Error| match error {
+        let to_api_error = |error: tokio_tungstenite::tungstenite::Error| match error {
             tokio_tungstenite::tungstenite::Error::Http(response) => ApiError::Status {
                 status: response.status().as_u16(),
                 body: response
@@ -65,7 +65,7 @@ impl Client {
             other => self.connection_error(&description, Box::new(other)),
         };
         let mut handshake =
-            format!("ws://{}{}", self.host(), self.target(&request)).into_client_request().map_err(broken)?;
+            format!("ws://{}{}", self.host(), self.target(&request)).into_client_request().map_err(to_api_error)?;
         if !self.token.is_empty() {
             let token = HeaderValue::from_str(&self.token).map_err(|error| ApiError::Broken(Box::new(error)))?;
             handshake.headers_mut().insert(TOKEN_HEADER, token);
@@ -74,7 +74,7 @@ impl Client {
             handshake.headers_mut().insert(AUTHORIZATION, user);
         }
         let stream = self.connect(&request).await?;
-        let (socket, _) = tokio_tungstenite::client_async(handshake, stream).await.map_err(broken)?;
+        let (socket, _) = tokio_tungstenite::client_async(handshake, stream).await.map_err(to_api_error)?;
         Ok(ExecSession(socket))
     }
 }
@@ -106,7 +106,7 @@ impl ExecSession {
     }
     /// Sends input, or a new size of the terminal.
     pub async fn send(&mut self, input: &ExecInput) -> Result<(), ApiError> {
-        self.0.send(encode(input)?).await.map_err(broken)
+        self.0.send(encode(input)?).await.map_err(connection_error)
     }
     /// Receives the next output, or `None` once the connection is closed. A rejection is an [`ApiError::Status`].
     pub async fn next(&mut self) -> Result<Option<ExecOutput>, ApiError> {
@@ -117,7 +117,7 @@ impl ExecSession {
 impl ExecSender {
     /// Sends input, or a new size of the terminal.
     pub async fn send(&mut self, input: &ExecInput) -> Result<(), ApiError> {
-        self.0.send(encode(input)?).await.map_err(broken)
+        self.0.send(encode(input)?).await.map_err(connection_error)
     }
 }
 
@@ -132,7 +132,7 @@ fn encode(input: &ExecInput) -> Result<Message, ApiError> {
     serde_json::to_string(input).map(Message::text).map_err(ApiError::Decode)
 }
 
-fn broken(error: tokio_tungstenite::tungstenite::Error) -> ApiError {
+fn connection_error(error: tokio_tungstenite::tungstenite::Error) -> ApiError {
     ApiError::Broken(Box::new(error))
 }
 
@@ -143,7 +143,7 @@ where
     loop {
         match messages.next().await {
             None => return Ok(None),
-            Some(Err(error)) => return Err(broken(error)),
+            Some(Err(error)) => return Err(connection_error(error)),
             Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) != 1000 => {
                 return Err(ApiError::Status { status: u16::from(frame.code), body: frame.reason.to_string() });
             }

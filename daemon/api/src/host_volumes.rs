@@ -3,7 +3,7 @@
 use nomadd_model::{HostVolume, HostVolumeRequest, HostVolumeStub, TaskGroupHostVolumeClaim};
 
 use crate::list::true_or_empty;
-use crate::{ApiError, ApiResponse, Client, Request, segment};
+use crate::{ApiError, ApiResponse, Client, Request, encode_path_segment};
 
 impl Client {
     /// Lists host volumes: those of a node and of a node pool. Either may be empty.
@@ -14,7 +14,7 @@ impl Client {
 
     /// Reads a host volume once it has changed after `index`; 0 does not wait.
     pub async fn host_volume(&self, id: &str, index: u64) -> Result<ApiResponse<HostVolume>, ApiError> {
-        let request = Request::get(format!("/v1/volume/host/{}", segment(id)));
+        let request = Request::get(format!("/v1/volume/host/{}", encode_path_segment(id)));
         self.call(if index > 0 { request.query("index", index).query("wait", "5s") } else { request }).await
     }
 
@@ -35,7 +35,7 @@ impl Client {
 
     /// Deletes a host volume. `force` removes it from the state even if its node is gone.
     pub async fn delete_host_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
-        let request = Request::delete(format!("/v1/volume/host/{}/delete", segment(id)));
+        let request = Request::delete(format!("/v1/volume/host/{}/delete", encode_path_segment(id)));
         self.execute(request.query("force", true_or_empty(force))).await
     }
 
@@ -46,6 +46,6 @@ impl Client {
 
     /// Deletes such a claim, so that the group may be placed on another volume.
     pub async fn delete_host_volume_claim(&self, id: &str) -> Result<(), ApiError> {
-        self.execute(Request::delete(format!("/v1/volumes/claim/{}", segment(id)))).await
+        self.execute(Request::delete(format!("/v1/volumes/claim/{}", encode_path_segment(id)))).await
     }
 }

@@ -3,11 +3,11 @@
 use nomadd_model::{KvEntry, KvOperation, KvWrite};
 use serde::de::DeserializeOwned;
 
-use crate::client::{Client, Request, segment};
+use crate::client::{Client, Request, encode_path_segment};
 use crate::error::ApiError;
 
 fn path(key: &str) -> String {
-    format!("/v1/kv/{}", key.split('/').map(segment).collect::<Vec<_>>().join("/"))
+    format!("/v1/kv/{}", key.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/"))
 }
 
 /// The request that reads a key.

@@ -2,7 +2,7 @@
 
 use nomadd_model::{Provider, ServiceDetail, ServiceRegistrationListStub};
 
-use crate::{ApiError, ApiResponse, Client, ListOptions, Request, segment};
+use crate::{ApiError, ApiResponse, Client, ListOptions, Request, encode_path_segment};
 
 fn with_provider(request: Request, provider: Option<Provider>) -> Request {
     request.query("provider", provider.map_or("all", Provider::as_str))
@@ -21,7 +21,7 @@ impl Client {
         provider: Option<Provider>,
         options: &ListOptions,
     ) -> Result<ApiResponse<Vec<ServiceDetail>>, ApiError> {
-        let request = with_provider(Request::get(format!("/v1/service/{}", segment(name))), provider);
+        let request = with_provider(Request::get(format!("/v1/service/{}", encode_path_segment(name))), provider);
         let ApiResponse { value, meta } = self.list::<serde_json::Map<_, _>>(options.apply(request)).await?;
         let instances = value.into_iter().map(|mut instance| {
             // Nomad lists only its own provider, and treats every registered instance as usable.
@@ -34,6 +34,7 @@ impl Client {
 
     /// Removes one instance from the registry.
     pub async fn delete_service(&self, name: &str, id: &str) -> Result<(), ApiError> {
-        self.execute(Request::delete(format!("/v1/service/{}/{}", segment(name), segment(id)))).await
+        self.execute(Request::delete(format!("/v1/service/{}/{}", encode_path_segment(name), encode_path_segment(id))))
+            .await
     }
 }

@@ -118,19 +118,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_read_however_they_are_cut() {
+    fn frames_are_decoded_for_any_chunk_size() {
         let frame = StreamFrame { data: nomadd_model::Bytes(vec![b'x'; 9000]), offset: 5, ..StreamFrame::default() };
         let text = [serde_json::to_vec(&frame).unwrap(), b"{}".to_vec(), serde_json::to_vec(&frame).unwrap()].concat();
-        for cut in [1, 2, 20, 8186, text.len() - 1] {
+        for chunk_size in [1, 2, 20, 8186, text.len() - 1] {
             let mut buffer = BytesMut::new();
             let mut found = Vec::new();
-            for piece in text.chunks(cut) {
-                buffer.extend_from_slice(piece);
+            for chunk in text.chunks(chunk_size) {
+                buffer.extend_from_slice(chunk);
                 while let Some(frame) = take_frame(&mut buffer).unwrap() {
                     found.push(frame);
                 }
             }
-            assert!(found.len() == 3 && found[0] == frame && found[2] == frame, "{cut}");
+            assert!(found.len() == 3 && found[0] == frame && found[2] == frame, "{chunk_size}");
         }
         assert!(take_frame(&mut BytesMut::from("{\"Offset\": x}")).is_err());
     }

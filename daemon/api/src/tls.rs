@@ -119,7 +119,7 @@ impl Tls {
             .map_err(TlsError::Setup)?;
         let builder = match verification {
             Verification::Skipped => {
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(Unverified(provider)))
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
             }
             Verification::Full => builder.with_root_certificates(roots(ca_cert.as_deref(), ca_path.as_deref())?),
         };
@@ -172,7 +172,7 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
 }
 
 /// Loads the configured CAs, or else the system's.
-fn roots(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, TlsError> {
+fn roots(file: Option<&Path>, directory: Option<&Path>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     if let Some(file) = file {
         let invalid = |source| TlsError::Ca { file: file.to_owned(), source };
@@ -182,13 +182,13 @@ fn roots(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, Tl
             _ => Ok(roots),
         };
     }
-    let Some(folder) = folder else {
+    let Some(directory) = directory else {
         // If the system has no CAs, the first connection reports the untrusted certificate.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         return Ok(roots);
     };
-    let invalid = |error| TlsError::Folder { folder: folder.to_owned(), error };
-    for entry in std::fs::read_dir(folder).map_err(invalid)? {
+    let invalid = |error| TlsError::Folder { folder: directory.to_owned(), error };
+    for entry in std::fs::read_dir(directory).map_err(invalid)? {
         let file = entry.map_err(invalid)?.path();
         if file.is_file() && !nomadd_fs::is_editor_or_os_file(&file) {
             let found = certificates(&file).map_err(|source| TlsError::Ca { file, source })?;
@@ -207,7 +207,7 @@ mod help {
         "renew tls.cert_file of the agent (nomadctl tls cert create) and reload it, or check the clocks of both hosts";
     pub const CLIENT: &str = "the agent requires a client certificate from its CA: specify one with -client-cert and -client-key, or \
          NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY (nomadctl tls cert create -cli)";
-    pub const PLAIN: &str = "the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR, or set tls { http = \
+    pub const PLAINTEXT: &str = "the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR, or set tls { http = \
          true } for the agent";
     pub const TLS: &str = "use https:// in -address or NOMAD_ADDR";
 }
@@ -224,10 +224,10 @@ pub(crate) struct TlsFailure(pub(crate) String);
 impl TlsFailure {
     fn from_handshake(error: &io::Error, name: &str) -> Self {
         match tls_error(error) {
-            Some(error) => Self(text(error, name)),
+            Some(error) => Self(describe_tls_error(error, name)),
             // A plain HTTP server closes the connection when it cannot parse the handshake.
             None if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Self(format!("tls: the connection was closed during the handshake; {}", help::PLAIN))
+                Self(format!("tls: the connection was closed during the handshake; {}", help::PLAINTEXT))
             }
             None => Self(format!("tls: {}", io_reason(error))),
         }
@@ -239,7 +239,7 @@ impl TlsFailure {
         let mut current = Some(error);
         while let Some(error) = current {
             if let Some(tls) = error.downcast_ref::<io::Error>().and_then(tls_error) {
-                return Some(Self(text(tls, "the agent")));
+                return Some(Self(describe_tls_error(tls, "the agent")));
             }
             current = error.source();
         }
@@ -256,7 +256,7 @@ fn unquote_name(name: &str) -> &str {
     name.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"')).map_or(name, |(bare, _)| bare)
 }
 
-fn text(error: &rustls::Error, name: &str) -> String {
+fn describe_tls_error(error: &rustls::Error, name: &str) -> String {
     let verify = |reason: &str, remedy: &str| format!("tls: failed to verify certificate: x509: {reason}; {remedy}");
     match error {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
@@ -306,7 +306,7 @@ fn text(error: &rustls::Error, name: &str) -> String {
             format!("remote error: tls: {reason}; {remedy}")
         }
         rustls::Error::InvalidMessage(_) | rustls::Error::InappropriateMessage { .. } => {
-            format!("http: server gave HTTP response to HTTPS client; {}", help::PLAIN)
+            format!("http: server gave HTTP response to HTTPS client; {}", help::PLAINTEXT)
         }
         other => format!("tls: {other}"),
     }
@@ -314,9 +314,9 @@ fn text(error: &rustls::Error, name: &str) -> String {
 
 /// Accepts any certificate. Handshake signatures are still verified, as the protocol requires.
 #[derive(Debug)]
-struct Unverified(Arc<CryptoProvider>);
+struct NoVerification(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

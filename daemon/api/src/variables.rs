@@ -2,11 +2,11 @@
 
 use nomadd_model::{Variable, VariableLock, VariableMetadata};
 
-use crate::{ApiError, ApiResponse, Client, ListOptions, Request, segment};
+use crate::{ApiError, ApiResponse, Client, ListOptions, Request, encode_path_segment};
 
 /// The result of a write that another writer or a lock can prevent.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Checked<T> {
+pub enum WriteOutcome<T> {
     /// It was applied.
     Applied(T),
     /// It was rejected. This is the variable's current metadata; the indexes are 0 if it is missing or locked.
@@ -14,15 +14,15 @@ pub enum Checked<T> {
 }
 
 fn route(path: &str) -> String {
-    format!("/v1/var/{}", path.split('/').map(segment).collect::<Vec<_>>().join("/"))
+    format!("/v1/var/{}", path.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/"))
 }
 
 /// Turns a 409 into a conflict. Its body has the variable's items, which must not end up in an error message.
-fn checked<T>(result: Result<T, ApiError>) -> Result<Checked<T>, ApiError> {
+fn to_outcome<T>(result: Result<T, ApiError>) -> Result<WriteOutcome<T>, ApiError> {
     match result {
-        Ok(value) => Ok(Checked::Applied(value)),
+        Ok(value) => Ok(WriteOutcome::Applied(value)),
         Err(ApiError::Status { status: 409, body }) => {
-            Ok(Checked::Conflict(serde_json::from_str(&body).unwrap_or_default()))
+            Ok(WriteOutcome::Conflict(serde_json::from_str(&body).unwrap_or_default()))
         }
         Err(error) => Err(error),
     }
@@ -57,27 +57,27 @@ impl Client {
         &self,
         variable: &Variable,
         check_index: Option<u64>,
-    ) -> Result<Checked<Variable>, ApiError> {
-        checked(self.value(with_cas(Request::put(route(&variable.path)), check_index).json(variable)?).await)
+    ) -> Result<WriteOutcome<Variable>, ApiError> {
+        to_outcome(self.value(with_cas(Request::put(route(&variable.path)), check_index).json(variable)?).await)
     }
 
     /// Deletes a variable; a missing one is no error.
-    pub async fn delete_variable(&self, path: &str, check_index: Option<u64>) -> Result<Checked<()>, ApiError> {
-        checked(self.execute(with_cas(Request::delete(route(path)), check_index)).await)
+    pub async fn delete_variable(&self, path: &str, check_index: Option<u64>) -> Result<WriteOutcome<()>, ApiError> {
+        to_outcome(self.execute(with_cas(Request::delete(route(path)), check_index)).await)
     }
 
     /// Acquires a variable's lock. The response has the lock's ID.
-    pub async fn acquire_lock(&self, variable: &Variable) -> Result<Checked<Variable>, ApiError> {
-        checked(self.value(Request::put(format!("{}?lock-acquire", route(&variable.path))).json(variable)?).await)
+    pub async fn acquire_lock(&self, variable: &Variable) -> Result<WriteOutcome<Variable>, ApiError> {
+        to_outcome(self.value(Request::put(format!("{}?lock-acquire", route(&variable.path))).json(variable)?).await)
     }
 
     /// Extends a lock by its TTL; a conflict means that it was lost.
-    pub async fn renew_lock(&self, path: &str, lock_id: &str) -> Result<Checked<()>, ApiError> {
-        checked(self.execute(lock_request("lock-renew", path, lock_id)?).await)
+    pub async fn renew_lock(&self, path: &str, lock_id: &str) -> Result<WriteOutcome<()>, ApiError> {
+        to_outcome(self.execute(lock_request("lock-renew", path, lock_id)?).await)
     }
 
     /// Frees a lock and keeps the variable.
-    pub async fn release_lock(&self, path: &str, lock_id: &str) -> Result<Checked<()>, ApiError> {
-        checked(self.execute(lock_request("lock-release", path, lock_id)?).await)
+    pub async fn release_lock(&self, path: &str, lock_id: &str) -> Result<WriteOutcome<()>, ApiError> {
+        to_outcome(self.execute(lock_request("lock-release", path, lock_id)?).await)
     }
 }

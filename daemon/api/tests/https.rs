@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::Message;
 /// A CA, and files signed by it.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// The validity period of a certificate.
@@ -35,12 +35,12 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("ca.pem"), issuer.pem()).unwrap();
-        Self { issuer, folder }
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("ca.pem"), issuer.pem()).unwrap();
+        Self { issuer, directory }
     }
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
     /// Writes `NAME.pem` and `NAME-key.pem`.
     fn sign(&self, name: &str, names: &[&str], validity: Validity) {
@@ -140,10 +140,10 @@ async fn an_agent_is_trusted_by_its_ca_and_name() {
     authority.sign("server", &["server.global.nomad", "127.0.0.1"], Validity::Valid);
     let address = authority.serve("server", None).await;
     assert_eq!(get_from(&address, &authority.trusting_settings()).await.unwrap(), "ok");
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::copy(authority.path("ca.pem"), folder.path().join("one.pem")).unwrap();
-    let by_folder = TlsSettings { ca_path: Some(folder.path().to_owned()), ..TlsSettings::default() };
-    assert_eq!(get_from(&address, &by_folder).await.unwrap(), "ok");
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::copy(authority.path("ca.pem"), directory.path().join("one.pem")).unwrap();
+    let by_directory = TlsSettings { ca_path: Some(directory.path().to_owned()), ..TlsSettings::default() };
+    assert_eq!(get_from(&address, &by_directory).await.unwrap(), "ok");
     let named = TlsSettings { server_name: Some("server.global.nomad".into()), ..authority.trusting_settings() };
     assert_eq!(get_from(&address, &named).await.unwrap(), "ok");
     let unchecked = TlsSettings { verification: Verification::Skipped, ..TlsSettings::default() };
@@ -157,9 +157,9 @@ async fn each_certificate_error_names_the_setting_that_fixes_it() {
     authority.sign("old", &["127.0.0.1"], Validity::Expired);
     let address = authority.serve("server", None).await;
     let request = format!("Get \"{address}/v1/x\": ");
-    let check = |got: Result<String, String>, request: &str, expected: &str| {
-        let got = got.unwrap_err();
-        let rest = got.strip_prefix(request).unwrap_or_else(|| panic!("{got}"));
+    let check = |result: Result<String, String>, request: &str, expected: &str| {
+        let result = result.unwrap_err();
+        let rest = result.strip_prefix(request).unwrap_or_else(|| panic!("{result}"));
         assert!(rest.starts_with(expected), "{rest}");
     };
     let other_ca = Authority::new();
@@ -182,7 +182,7 @@ async fn each_certificate_error_names_the_setting_that_fixes_it() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_the_agent_wants_is_presented_or_asked_for() {
+async fn presents_the_client_certificate_or_reports_that_one_is_required() {
     let authority = Authority::new();
     authority.sign("server", &["127.0.0.1"], Validity::Valid);
     authority.sign("cli", &["cli.global.nomad"], Validity::Valid);
@@ -202,7 +202,7 @@ async fn a_certificate_that_the_agent_wants_is_presented_or_asked_for() {
 }
 
 #[tokio::test]
-async fn plain_and_encrypted_ports_are_told_apart() {
+async fn reports_a_mismatch_between_scheme_and_port() {
     let authority = Authority::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -232,18 +232,18 @@ async fn plain_and_encrypted_ports_are_told_apart() {
 }
 
 #[tokio::test]
-async fn commands_inside_tasks_run_over_tls_as_well() {
+async fn exec_works_over_tls() {
     let authority = Authority::new();
     authority.sign("server", &["127.0.0.1"], Validity::Valid);
     let address = authority.serve("server", None).await;
     let mut session = client(&address, &authority.trusting_settings()).exec(Request::get("/v1/exec")).await.unwrap();
     let size = nomadd_api::ExecSize { height: 24, width: 80 };
     session.send(&nomadd_api::ExecInput { stdin: None, tty_size: Some(size) }).await.unwrap();
-    let ended = session.next().await.unwrap().unwrap();
-    assert_eq!(ended.result.unwrap().exit_code, 3);
-    let outsider =
+    let output = session.next().await.unwrap().unwrap();
+    assert_eq!(output.result.unwrap().exit_code, 3);
+    let untrusted_error =
         client(&address, &Authority::new().trusting_settings()).exec(Request::get("/v1/exec")).await.unwrap_err();
-    assert!(outsider.to_string().contains("NOMAD_CACERT"), "{outsider}");
+    assert!(untrusted_error.to_string().contains("NOMAD_CACERT"), "{untrusted_error}");
 }
 
 #[test]
@@ -260,10 +260,10 @@ fn invalid_settings_are_reported_with_their_file() {
     std::fs::write(authority.path("empty.pem"), "nothing").unwrap();
     let empty = TlsSettings { ca_cert: Some(authority.path("empty.pem")), ..TlsSettings::default() };
     assert!(matches!(Tls::load(&empty), Err(TlsError::Ca { .. })));
-    let folder = TlsSettings { ca_path: Some("nope".into()), ..TlsSettings::default() };
-    check(folder, "Error loading CA Directory: open nope: no such file or directory");
-    let half = TlsSettings { client_key: None, ..authority.with_client_cert("cli") };
-    check(half, "-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together");
+    let directory = TlsSettings { ca_path: Some("nope".into()), ..TlsSettings::default() };
+    check(directory, "Error loading CA Directory: open nope: no such file or directory");
+    let cert_without_key = TlsSettings { client_key: None, ..authority.with_client_cert("cli") };
+    check(cert_without_key, "-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together");
     let mixed = TlsSettings { client_key: Some(authority.path("other-key.pem")), ..authority.with_client_cert("cli") };
     assert!(matches!(Tls::load(&mixed), Err(TlsError::Pair { .. })));
     let name = TlsSettings { server_name: Some("no name".into()), ..authority.trusting_settings() };

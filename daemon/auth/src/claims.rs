@@ -10,22 +10,22 @@ use crate::{Claims, Error};
 
 /// The data that selectors match on: `value.NAME` and `list.NAME`. A claim that the token lacks is empty.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Mapped {
+pub struct MappedClaims {
     /// The claims selected by `ClaimMappings`.
     pub value: BTreeMap<String, String>,
     /// The claims selected by `ListClaimMappings`.
     pub list: BTreeMap<String, Vec<String>>,
 }
 
-impl Mapped {
+impl MappedClaims {
     /// Applies an auth method's mappings. A claim's name that starts with `/` is a JSON pointer.
     pub fn new(config: &AclAuthMethodConfig, claims: Claims) -> Result<Self, Error> {
         let claims = Value::Object(claims);
         let find = |name: &str| {
             if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) }.filter(|value| !value.is_null())
         };
-        let text = |name: &str, value: &Value| match value {
-            Value::String(text) => Ok(text.clone()),
+        let to_text = |name: &str, value: &Value| match value {
+            Value::String(to_text) => Ok(to_text.clone()),
             Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
             _ => Err(Error::Rejected(format!("claim {name:?} cannot be converted to a string"))),
         };
@@ -33,12 +33,12 @@ impl Mapped {
         for (claim, name) in &config.claim_mappings {
             mapped
                 .value
-                .insert(name.clone(), find(claim).map(|value| text(claim, value)).transpose()?.unwrap_or_default());
+                .insert(name.clone(), find(claim).map(|value| to_text(claim, value)).transpose()?.unwrap_or_default());
         }
         for (claim, name) in &config.list_claim_mappings {
             let items = find(claim)
                 .map_or(&[][..], |value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
-            mapped.list.insert(name.clone(), items.iter().map(|item| text(claim, item)).collect::<Result<_, _>>()?);
+            mapped.list.insert(name.clone(), items.iter().map(|item| to_text(claim, item)).collect::<Result<_, _>>()?);
         }
         Ok(mapped)
     }
@@ -69,17 +69,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_are_mapped_by_name_or_pointer_and_a_value_is_never_a_reference() {
+    fn maps_claims_by_name_or_pointer_and_does_not_interpolate_values() {
         let config: AclAuthMethodConfig = serde_json::from_value(json!({
             "ClaimMappings": {"name": "name", "/org/id": "org", "absent": "absent"},
             "ListClaimMappings": {"groups": "groups", "name": "names"},
         }))
         .unwrap();
         let claims = json!({"name": "${value.org}", "org": {"id": 7}, "groups": ["ops", "dev"]});
-        let mapped = Mapped::new(&config, claims.as_object().unwrap().clone()).unwrap();
+        let mapped = MappedClaims::new(&config, claims.as_object().unwrap().clone()).unwrap();
         assert_eq!(json!(mapped.list), json!({"groups": ["ops", "dev"], "names": ["${value.org}"]}));
-        let fill = |template| interpolate(template, |name| mapped.lookup(name));
-        assert_eq!(fill("${value.org}-${value.name}${value.absent}").unwrap(), "7-${value.org}");
-        assert_eq!((fill("${value.unknown}"), fill("${value.org")), (None, None));
+        let render = |template| interpolate(template, |name| mapped.lookup(name));
+        assert_eq!(render("${value.org}-${value.name}${value.absent}").unwrap(), "7-${value.org}");
+        assert_eq!((render("${value.unknown}"), render("${value.org")), (None, None));
     }
 }

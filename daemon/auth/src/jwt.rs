@@ -24,7 +24,8 @@ struct Discovery {
 #[derive(Deserialize)]
 struct KeySet {
     /// Parsed one by one, so that a key of an unknown type does not hide the others.
-    keys: Vec<Value>,
+    #[serde(rename = "keys")]
+    candidate_keys: Vec<Value>,
 }
 
 /// Verifies a token's signature, algorithm, times, issuer and audience, and returns its claims.
@@ -34,11 +35,11 @@ pub async fn verify(config: &AclAuthMethodConfig, token: &str, now: Time) -> Res
         return Err(Error::Rejected(format!("the token is over {MAX_TOKEN_BYTES} bytes")));
     }
     let header = jsonwebtoken::decode_header(token).map_err(|_| rejected("the token is not a signed JWT"))?;
-    if !algorithms(config)?.contains(&header.alg) {
+    if !allowed_algorithms(config)?.contains(&header.alg) {
         return Err(Error::Rejected(format!("the token is signed with {:?}, which is not in SigningAlgs", header.alg)));
     }
-    let validation = validation(config, header.alg);
-    for key in keys(config, &header).await? {
+    let validation = build_validation(config, header.alg);
+    for key in candidate_keys(config, &header).await? {
         match jsonwebtoken::decode::<Claims>(token, &key, &validation) {
             Ok(verified) => return check_times(config, &verified.claims, now).map(|()| verified.claims),
             Err(error) => match error.kind() {
@@ -55,7 +56,7 @@ pub async fn verify(config: &AclAuthMethodConfig, token: &str, now: Time) -> Res
 }
 
 /// The algorithms that an auth method accepts; RS256 if it names none.
-pub(crate) fn algorithms(config: &AclAuthMethodConfig) -> Result<Vec<Algorithm>, Error> {
+pub(crate) fn allowed_algorithms(config: &AclAuthMethodConfig) -> Result<Vec<Algorithm>, Error> {
     let parse = |name: &String| {
         name.parse::<Algorithm>().ok().filter(|algorithm| algorithm.family() != AlgorithmFamily::Hmac).ok_or_else(|| {
             Error::Config(format!(
@@ -71,7 +72,7 @@ pub(crate) fn algorithms(config: &AclAuthMethodConfig) -> Result<Vec<Algorithm>,
 }
 
 /// The key bits of a public key or a certificate in PEM format.
-pub(crate) fn public_key(text: &str) -> Result<Vec<u8>, Error> {
+pub(crate) fn parse_public_key(text: &str) -> Result<Vec<u8>, Error> {
     let bits =
         x509_parser::pem::parse_x509_pem(text.trim().as_bytes()).ok().and_then(|(_, pem)| match pem.label.as_str() {
             "PUBLIC KEY" => {
@@ -88,7 +89,7 @@ fn rejected(reason: &str) -> Error {
     Error::Rejected(reason.to_owned())
 }
 
-fn validation(config: &AclAuthMethodConfig, algorithm: Algorithm) -> Validation {
+fn build_validation(config: &AclAuthMethodConfig, algorithm: Algorithm) -> Validation {
     let mut validation = Validation::new(algorithm);
     validation.validate_exp = false;
     validation.validate_aud = !config.bound_audiences.is_empty();
@@ -105,18 +106,18 @@ fn validation(config: &AclAuthMethodConfig, algorithm: Algorithm) -> Validation 
 }
 
 /// The keys that may have signed a token.
-async fn keys(config: &AclAuthMethodConfig, header: &Header) -> Result<Vec<DecodingKey>, Error> {
+async fn candidate_keys(config: &AclAuthMethodConfig, header: &Header) -> Result<Vec<DecodingKey>, Error> {
     if !config.jwt_validation_pub_keys.is_empty() {
         const ED25519_KEY_BYTES: usize = 32;
         let keys: Vec<_> =
-            config.jwt_validation_pub_keys.iter().map(|pem| public_key(pem)).collect::<Result<_, _>>()?;
-        let decoding = |bits: &Vec<u8>| match header.alg.family() {
+            config.jwt_validation_pub_keys.iter().map(|pem| parse_public_key(pem)).collect::<Result<_, _>>()?;
+        let to_decoding_key = |bits: &Vec<u8>| match header.alg.family() {
             AlgorithmFamily::Rsa => Some(DecodingKey::from_rsa_der(bits)),
             AlgorithmFamily::Ec => Some(DecodingKey::from_ec_der(bits)),
             AlgorithmFamily::Ed if bits.len() == ED25519_KEY_BYTES => Some(DecodingKey::from_ed_der(bits)),
             _ => None,
         };
-        return Ok(keys.iter().filter_map(decoding).collect());
+        return Ok(keys.iter().filter_map(to_decoding_key).collect());
     }
     let set: KeySet = if config.jwks_url.is_empty() {
         let client = http::Client::new(&config.discovery_ca_pem)?;
@@ -126,9 +127,9 @@ async fn keys(config: &AclAuthMethodConfig, header: &Header) -> Result<Vec<Decod
     } else {
         http::Client::new([&config.jwks_ca_cert])?.get_json(&config.jwks_url).await?
     };
-    let keys = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
-    let named = keys.filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
-    Ok(named
+    let keys = set.candidate_keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
+    let matching = keys.filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
+    Ok(matching
         .filter_map(|key| DecodingKey::from_jwk(&key).ok())
         .filter(|key| key.family() == header.alg.family())
         .collect())
@@ -136,7 +137,9 @@ async fn keys(config: &AclAuthMethodConfig, header: &Header) -> Result<Vec<Decod
 
 /// As in Nomad, a leeway of zero selects the default and a negative one disables it.
 fn check_times(config: &AclAuthMethodConfig, claims: &Claims, now: Time) -> Result<(), Error> {
-    let leeway = |set: TextDuration, default: f64| if set.0.0 == 0 { default } else { set.0.as_secs_f64().max(0.0) };
+    let leeway = |configured: TextDuration, default: f64| {
+        if configured.0.0 == 0 { default } else { configured.0.as_secs_f64().max(0.0) }
+    };
     let time = |name: &str| match claims.get(name) {
         None => Ok(None),
         Some(value) => {
@@ -172,7 +175,7 @@ mod tests {
     /// The DER of an Ed25519 `SubjectPublicKeyInfo` up to the key.
     const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-    fn key() -> (EncodingKey, String) {
+    fn generate_key() -> (EncodingKey, String) {
         let private = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
         let pair = Ed25519KeyPair::from_pkcs8(private.as_ref()).unwrap();
         let der = STANDARD.encode([&SPKI_PREFIX, pair.public_key().as_ref()].concat());
@@ -183,10 +186,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_check_refuses_with_its_own_reason() {
-        let ((trusted, pem), (outsider, _)) = (key(), key());
+    async fn each_failed_check_reports_its_own_reason() {
+        let ((trusted, pem), (untrusted, _)) = (generate_key(), generate_key());
         let config = AclAuthMethodConfig {
-            jwt_validation_pub_keys: vec![key().1, pem],
+            jwt_validation_pub_keys: vec![generate_key().1, pem],
             signing_algs: vec!["EdDSA".into()],
             bound_audiences: vec!["nomad".into()],
             bound_issuer: vec!["ci".into()],
@@ -200,7 +203,7 @@ mod tests {
         };
         let valid = json!({"iss": "ci", "aud": ["x", "nomad"], "iat": 990, "exp": 1100});
         assert_eq!(outcome(&config, &trusted, valid.clone()).await, "ok");
-        assert!(outcome(&config, &outsider, valid.clone()).await.starts_with("no known key"));
+        assert!(outcome(&config, &untrusted, valid.clone()).await.starts_with("no known key"));
         let rs256 = AclAuthMethodConfig { signing_algs: Vec::new(), ..config.clone() };
         assert!(outcome(&rs256, &trusted, valid).await.ends_with("not in SigningAlgs"));
         for (claims, reason) in [
@@ -218,8 +221,8 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_secret_is_no_signing_algorithm() {
+    fn hmac_algorithms_are_rejected() {
         let config = AclAuthMethodConfig { signing_algs: vec!["HS256".into()], ..Default::default() };
-        assert!(matches!(algorithms(&config), Err(Error::Config(_))));
+        assert!(matches!(allowed_algorithms(&config), Err(Error::Config(_))));
     }
 }

@@ -28,12 +28,12 @@ pub enum Error {
 
 /// Validates the keys, certificates, algorithms and URLs of an auth method, without contacting its provider.
 pub fn check_config(config: &AclAuthMethodConfig) -> Result<(), Error> {
-    jwt::algorithms(config)?;
+    jwt::allowed_algorithms(config)?;
     for pem in &config.jwt_validation_pub_keys {
-        jwt::public_key(pem)?;
+        jwt::parse_public_key(pem)?;
     }
     for pem in config.discovery_ca_pem.iter().chain([&config.jwks_ca_cert]).filter(|pem| !pem.is_empty()) {
-        http::certificates(pem)?;
+        http::parse_certificates(pem)?;
     }
     for (name, url) in [("JWKSURL", &config.jwks_url), ("OIDCDiscoveryURL", &config.oidc_discovery_url)] {
         if !url.is_empty() && !reqwest::Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {

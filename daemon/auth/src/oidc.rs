@@ -15,7 +15,7 @@ use openidconnect::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use session::{Binding, Session};
+pub use session::{Session, SessionBinding};
 
 use crate::{Claims, Error, http, jwt};
 
@@ -25,12 +25,12 @@ type Client =
 
 /// The claims of the user info that the standard does not name, such as groups.
 #[derive(Debug, Serialize, Deserialize)]
-struct OtherClaims {
+struct ExtraClaims {
     #[serde(flatten)]
     claims: Claims,
 }
 
-impl AdditionalClaims for OtherClaims {}
+impl AdditionalClaims for ExtraClaims {}
 
 /// Returns the URL of the provider's sign-in page.
 pub async fn auth_url(config: &AclAuthMethodConfig, session: Session) -> Result<String, Error> {
@@ -60,7 +60,7 @@ pub async fn complete(
     }
     let (http, client) = discover(config, &session).await?;
     let mut request =
-        client.exchange_code(AuthorizationCode::new(code.to_owned())).map_err(|error| provider(&error))?;
+        client.exchange_code(AuthorizationCode::new(code.to_owned())).map_err(|error| provider_error(&error))?;
     if config.oidc_enable_pkce {
         request = request.set_pkce_verifier(PkceCodeVerifier::new(session.pkce_verifier));
     }
@@ -74,9 +74,11 @@ pub async fn complete(
     })?;
     let id_token = tokens.id_token().ok_or_else(|| Error::Provider("the provider sent no ID token".to_owned()))?;
     let (subject, mut claims) = {
-        // The client ID must be among the audiences; what else may be there is decided by `check_bounds`.
-        let verifier =
-            client.id_token_verifier().set_allowed_algs(algorithms(config)?).set_other_audience_verifier_fn(|_| true);
+        // The client ID must be among the audiences; what else may be there is decided by `check_bound_claims`.
+        let verifier = client
+            .id_token_verifier()
+            .set_allowed_algs(allowed_algorithms(config)?)
+            .set_other_audience_verifier_fn(|_| true);
         let invalid = |reason: String| Error::Rejected(format!("the ID token is invalid: {reason}"));
         let verified = id_token
             .claims(&verifier, &Nonce::new(session.nonce))
@@ -85,12 +87,12 @@ pub async fn complete(
             .map_err(|_| invalid("its claims cannot be read".to_owned()))?;
         (verified.subject().clone(), claims)
     };
-    check_bounds(config, &claims)?;
+    check_bound_claims(config, &claims)?;
     if !config.oidc_disable_user_info && client.user_info_url().is_some() {
         let request =
-            client.user_info(tokens.access_token().clone(), Some(subject)).map_err(|error| provider(&error))?;
-        let info: UserInfoClaims<OtherClaims, CoreGenderClaim> =
-            request.request_async(&http).await.map_err(|error| provider(&error))?;
+            client.user_info(tokens.access_token().clone(), Some(subject)).map_err(|error| provider_error(&error))?;
+        let info: UserInfoClaims<ExtraClaims, CoreGenderClaim> =
+            request.request_async(&http).await.map_err(|error| provider_error(&error))?;
         if let Ok(Value::Object(info)) = serde_json::to_value(info) {
             for (name, value) in info {
                 claims.entry(name).or_insert(value);
@@ -108,38 +110,38 @@ async fn discover(config: &AclAuthMethodConfig, session: &Session) -> Result<(ht
     let redirect = RedirectUrl::new(session.redirect_uri.clone()).map_err(|_| invalid("the redirect URI"))?;
     let issuer = IssuerUrl::new(config.oidc_discovery_url.clone()).map_err(|_| invalid("OIDCDiscoveryURL"))?;
     let http = http::Client::new(&config.discovery_ca_pem)?;
-    let metadata = CoreProviderMetadata::discover_async(issuer, &http).await.map_err(|error| provider(&error))?;
-    let takes_basic = metadata
+    let metadata = CoreProviderMetadata::discover_async(issuer, &http).await.map_err(|error| provider_error(&error))?;
+    let supports_basic_auth = metadata
         .token_endpoint_auth_methods_supported()
         .is_none_or(|methods| methods.contains(&CoreClientAuthMethod::ClientSecretBasic));
     let secret = Some(config.oidc_client_secret.0.clone()).filter(|secret| !secret.is_empty()).map(ClientSecret::new);
     let client = CoreClient::from_provider_metadata(metadata, ClientId::new(config.oidc_client_id.clone()), secret)
-        .set_auth_type(if takes_basic { AuthType::BasicAuth } else { AuthType::RequestBody })
+        .set_auth_type(if supports_basic_auth { AuthType::BasicAuth } else { AuthType::RequestBody })
         .set_redirect_uri(redirect);
     Ok((http, client))
 }
 
 /// Compares redirect URIs. A loopback URI may use any port (RFC 8252, section 7.3).
-fn is_same_redirect(allowed: &str, given: &str) -> bool {
+fn is_same_redirect(allowed: &str, requested: &str) -> bool {
     let without_port = |text: &str| {
         let mut url = reqwest::Url::parse(text).ok()?;
         let is_loopback = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
         (is_loopback && url.set_port(None).is_ok()).then_some(url)
     };
-    allowed == given || without_port(allowed).is_some_and(|allowed| without_port(given) == Some(allowed))
+    allowed == requested || without_port(allowed).is_some_and(|allowed| without_port(requested) == Some(allowed))
 }
 
-fn algorithms(config: &AclAuthMethodConfig) -> Result<Vec<CoreJwsSigningAlgorithm>, Error> {
+fn allowed_algorithms(config: &AclAuthMethodConfig) -> Result<Vec<CoreJwsSigningAlgorithm>, Error> {
     let convert = |algorithm| serde_json::from_value(serde_json::to_value(algorithm).ok()?).ok();
-    Ok(jwt::algorithms(config)?.into_iter().filter_map(convert).collect())
+    Ok(jwt::allowed_algorithms(config)?.into_iter().filter_map(convert).collect())
 }
 
-fn check_bounds(config: &AclAuthMethodConfig, claims: &Claims) -> Result<(), Error> {
+fn check_bound_claims(config: &AclAuthMethodConfig, claims: &Claims) -> Result<(), Error> {
     for (name, bound) in [("aud", &config.bound_audiences), ("iss", &config.bound_issuer)] {
         let values = claims
             .get(name)
             .map_or(&[][..], |value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
-        if !bound.is_empty() && !values.iter().any(|value| bound.iter().any(|wanted| value == wanted)) {
+        if !bound.is_empty() && !values.iter().any(|value| bound.iter().any(|expected| value == expected)) {
             return Err(Error::Rejected(format!(
                 "the {name} claim of the ID token is not one that the auth method binds"
             )));
@@ -148,7 +150,7 @@ fn check_bounds(config: &AclAuthMethodConfig, claims: &Claims) -> Result<(), Err
     Ok(())
 }
 
-fn provider(error: &(dyn std::error::Error + 'static)) -> Error {
+fn provider_error(error: &(dyn std::error::Error + 'static)) -> Error {
     Error::Provider(format!("the OIDC provider cannot be used: {}", nomadd_text::error_chain(error)))
 }
 

@@ -43,7 +43,7 @@ pub fn generate() -> Result<KeyPair, KeyError> {
 pub fn sign(private: &[u8], key_id: &str, claims: &impl Serialize) -> Result<String, KeyError> {
     let key = RsaKeyPair::from_der(private).map_err(|_| KeyError("read"))?;
     let claims = serde_json::to_vec(claims).map_err(|_| KeyError("used for these claims"))?;
-    let message = format!("{}.{}", header(key_id), URL_SAFE_NO_PAD.encode(claims));
+    let message = format!("{}.{}", encoded_header(key_id), URL_SAFE_NO_PAD.encode(claims));
     let mut signature = vec![0; key.public().modulus_len()];
     key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message.as_bytes(), &mut signature)
         .map_err(|_| KeyError("used"))?;
@@ -54,7 +54,7 @@ pub fn sign(private: &[u8], key_id: &str, claims: &impl Serialize) -> Result<Str
 /// so a token cannot choose its algorithm. The caller must check the times.
 pub fn verify<T: DeserializeOwned>(public: &[u8], key_id: &str, token: &str) -> Option<T> {
     let (message, signature) = token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
-    let (_, claims) = message.split_once('.').filter(|(given, _)| *given == header(key_id))?;
+    let (_, claims) = message.split_once('.').filter(|(actual, _)| *actual == encoded_header(key_id))?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
     UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, public).verify(message.as_bytes(), &signature).ok()?;
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()
@@ -69,7 +69,7 @@ pub fn jwk(public: &[u8], key_id: &str) -> Option<Value> {
     Some(json!({"use": "sig", "kty": "RSA", "kid": key_id, "alg": "RS256", "n": n, "e": e}))
 }
 
-fn header(key_id: &str) -> String {
+fn encoded_header(key_id: &str) -> String {
     URL_SAFE_NO_PAD.encode(json!({"alg": "RS256", "kid": key_id, "typ": "JWT"}).to_string())
 }
 
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_verifies_here_and_by_its_jwk_and_a_changed_one_does_not() {
+    fn signed_token_verifies_by_key_and_jwk_and_tampered_tokens_do_not() {
         let KeyPair { private, public } = generate().unwrap();
         let claims = json!({"sub": "web", "exp": 4_000_000_000_u64});
         let token = sign(&private, "k1", &claims).unwrap();
@@ -97,8 +97,8 @@ mod tests {
         let unsigned = format!("{}.{body}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none","kid":"k1"}"#));
         let header = Header { kid: Some("k1".into()), ..Header::new(Algorithm::HS256) };
         let symmetric = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
-        for changed in [other_claims, unsigned, symmetric, String::new()] {
-            assert_eq!(verify::<Value>(&public, "k1", &changed), None, "{changed}");
+        for tampered in [other_claims, unsigned, symmetric, String::new()] {
+            assert_eq!(verify::<Value>(&public, "k1", &tampered), None, "{tampered}");
         }
         assert_eq!(verify::<Value>(&public, "k2", &token), None);
     }

@@ -9,18 +9,18 @@ use nomadd_discovery::{Cache, Watch};
 use nomadd_model::{AllocationId, DataKey, DataValue, Text};
 
 /// The prefix of a denial's text.
-pub(crate) const PERMISSION: &str = "permission to read";
+pub(crate) const DENIAL_PREFIX: &str = "permission to read";
 
 /// The cache as one task may read it. The grant is subscribed to with the first key that needs it.
-pub(crate) struct Access {
-    catalog: Cache,
+pub(crate) struct TaskAccess {
+    cache: Cache,
     workload: DataKey,
     grant: Option<Watch>,
 }
 
 /// The outcome of a read.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Read {
+pub(crate) enum ReadOutcome {
     /// The value or the grant has not arrived.
     Pending,
     /// The task lacks this permission.
@@ -29,17 +29,17 @@ pub(crate) enum Read {
     Value(Arc<DataValue>),
 }
 
-impl Access {
-    pub fn new(catalog: &Cache, allocation: AllocationId, task: &Text) -> Self {
-        Self { catalog: catalog.clone(), workload: DataKey::Workload { allocation, task: task.clone() }, grant: None }
+impl TaskAccess {
+    pub fn new(cache: &Cache, allocation: AllocationId, task: &Text) -> Self {
+        Self { cache: cache.clone(), workload: DataKey::Workload { allocation, task: task.clone() }, grant: None }
     }
 
     /// Subscribes to a key. Its values must pass [`authorize`].
     pub fn watch(&mut self, key: DataKey) -> Watch {
         if is_protected(&key) && self.grant.is_none() {
-            self.grant = Some(self.catalog.watch(self.workload.clone()));
+            self.grant = Some(self.cache.watch(self.workload.clone()));
         }
-        self.catalog.watch(key)
+        self.cache.watch(key)
     }
 
     pub fn has_grant(&self) -> bool {
@@ -75,13 +75,14 @@ fn is_protected(key: &DataKey) -> bool {
 }
 
 /// Decides what a task sees of a value.
-pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<DataValue>>) -> Read {
-    let value_or_pending = |value: Option<Arc<DataValue>>| value.map_or(Read::Pending, Read::Value);
-    let denied = |what: String| Read::Denied(format!("{PERMISSION} {what} (attach an ACL policy to the job)"));
+pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<DataValue>>) -> ReadOutcome {
+    let value_or_pending = |value: Option<Arc<DataValue>>| value.map_or(ReadOutcome::Pending, ReadOutcome::Value);
+    let denied =
+        |resource: String| ReadOutcome::Denied(format!("{DENIAL_PREFIX} {resource} (attach an ACL policy to the job)"));
     if !is_protected(key) {
         return value_or_pending(value);
     }
-    let Some(acl) = acl else { return Read::Pending };
+    let Some(acl) = acl else { return ReadOutcome::Pending };
     let may_read = |key: &str| acl.allows_kv(key, Level::Read);
     match key {
         DataKey::Variable { namespace, path } if !acl.allows_variable(namespace, path, VariableCapability::Read) => {
@@ -89,7 +90,9 @@ pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<Data
         }
         DataKey::Kv { key } if !may_read(without_datacenter(key)) => denied(format!("the key {key}")),
         DataKey::Variable { .. } | DataKey::Kv { .. } => value_or_pending(value),
-        DataKey::Variables { namespace, .. } if !acl.allows_some_variable(namespace) => Read::Value(Arc::default()),
+        DataKey::Variables { namespace, .. } if !acl.allows_any_variable(namespace) => {
+            ReadOutcome::Value(Arc::default())
+        }
         DataKey::Variables { .. } => value_or_pending(value.map(|mut value| {
             let variables = &mut Arc::make_mut(&mut value).variables;
             variables
@@ -129,22 +132,22 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_another_task_has_cached_needs_the_readers_own_grant() {
+    fn cached_value_still_requires_the_readers_grant() {
         let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
         let (acl, cached) = (acl(""), Some(Arc::default()));
-        assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/web"), cached.clone()), Read::Value(_)));
-        assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/db"), cached.clone()), Read::Denied(_)));
-        assert_eq!(authorize(None, &variable("nomad/jobs/web"), cached.clone()), Read::Pending);
-        assert!(matches!(authorize(None, &DataKey::ConsulServices, cached), Read::Value(_)));
+        assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/web"), cached.clone()), ReadOutcome::Value(_)));
+        assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/db"), cached.clone()), ReadOutcome::Denied(_)));
+        assert_eq!(authorize(None, &variable("nomad/jobs/web"), cached.clone()), ReadOutcome::Pending);
+        assert!(matches!(authorize(None, &DataKey::ConsulServices, cached), ReadOutcome::Value(_)));
     }
 
     #[test]
-    fn a_listing_of_keys_is_filtered_or_denied_and_never_silently_empty() {
+    fn kv_listing_is_filtered_or_denied_but_never_silently_empty() {
         let entries = ["app/a", "app/hidden"].map(|key| KvEntry { key: key.into(), ..KvEntry::default() }).into();
         let (key, value) =
             (DataKey::KvTree { prefix: "app".into() }, Some(Arc::new(DataValue { entries, ..DataValue::default() })));
-        assert!(matches!(authorize(Some(&acl("")), &key, value.clone()), Read::Denied(_)));
+        assert!(matches!(authorize(Some(&acl("")), &key, value.clone()), ReadOutcome::Denied(_)));
         let rules = acl("kv \"app/*\" { policy = \"read\" }\nkv \"app/hidden\" { policy = \"deny\" }");
-        assert!(matches!(authorize(Some(&rules), &key, value), Read::Value(value) if value.entries.len() == 1));
+        assert!(matches!(authorize(Some(&rules), &key, value), ReadOutcome::Value(value) if value.entries.len() == 1));
     }
 }

@@ -29,8 +29,9 @@ impl Source for NodeWatch {
         let identity = self.0.identity;
         let request = NodeWatchRequest { node_id: identity.id, secret: identity.secret, key: key.clone() };
         let request = nomadd_rpc::encode(&request).map_err(SourceError::new)?;
-        let opened = tokio::time::timeout(SUBSCRIBE_TIMEOUT, self.0.connection.subscribe(Method::NodeWatch, request));
-        let subscription = opened.await.map_err(SourceError::new)?.map_err(SourceError::new)?;
+        let subscribing =
+            tokio::time::timeout(SUBSCRIBE_TIMEOUT, self.0.connection.subscribe(Method::NodeWatch, request));
+        let subscription = subscribing.await.map_err(SourceError::new)?.map_err(SourceError::new)?;
         let values = stream::unfold(subscription, |mut subscription| async move {
             let value = subscription.next::<DataValue>().await?;
             Some((value.map_err(SourceError::new), subscription))

@@ -15,12 +15,12 @@ use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::assigned::predecessors;
 use crate::allocation::runner;
-use crate::allocation::shared::{Message, RequestError, Restart, SharedAlloc};
+use crate::allocation::shared::{RequestError, RestartRequest, RunnerMessage, SharedAlloc};
 use crate::contact::Contact;
 use crate::context::{Context, TaskApiHandler};
 use crate::host_usage::HostUsage;
 use crate::identity::StateLock;
-use crate::metadata::{Changes, Metadata, MetadataError};
+use crate::metadata::{Metadata, MetadataChanges, MetadataError};
 
 /// How long a metadata change waits for the node to register again.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,7 +36,7 @@ pub struct Inner {
     pub context: Arc<Context>,
     /// Counts the node's registrations. It is 0 before the first, and while the servers accept another agent as this
     /// node.
-    pub registered: watch::Sender<u64>,
+    pub registrations: watch::Sender<u64>,
     /// When a server last responded, in Unix nanoseconds.
     pub last_contact: AtomicI64,
     /// The same on a monotonic clock that spans agent restarts.
@@ -81,7 +81,7 @@ impl Client {
 
     /// One allocation of this node with its job, as servers last sent it.
     pub fn allocation(&self, id: AllocationId) -> Option<Arc<AssignedAllocation>> {
-        Some(self.0.shared(id).ok()?.assigned())
+        Some(self.0.shared_alloc(id).ok()?.assigned())
     }
 
     /// The node with its current fingerprint.
@@ -97,22 +97,22 @@ impl Client {
         self.0.context.metadata.read(&self.0.context.config)
     }
     /// Changes the node's metadata. Returns when it is persisted and, unless the servers are unreachable, registered.
-    pub async fn change_metadata(&self, changes: Changes) -> Result<Metadata, MetadataError> {
-        let mut registered = self.0.registered.subscribe();
-        let before = *registered.borrow_and_update();
+    pub async fn change_metadata(&self, changes: MetadataChanges) -> Result<Metadata, MetadataError> {
+        let mut registrations = self.0.registrations.subscribe();
+        let previous_count = *registrations.borrow_and_update();
         let context = Arc::clone(&self.0.context);
         let change = move || context.metadata.change(&context.config, &context.store, &context.node, changes);
         let changed = self.0.context.pool.run(change).await;
-        let changed = changed.unwrap_or(Err(MetadataError::Stopping))?;
+        let changed = changed.unwrap_or(Err(MetadataError::ShuttingDown))?;
         // An unreachable server gets it with the next registration.
-        drop(tokio::time::timeout(REGISTRATION_TIMEOUT, registered.wait_for(|count| *count > before)).await);
+        drop(tokio::time::timeout(REGISTRATION_TIMEOUT, registrations.wait_for(|count| *count > previous_count)).await);
         Ok(changed)
     }
     /// Resolves when the node is registered.
-    pub async fn registered(&self) {
-        let mut registered = self.0.registered.subscribe();
+    pub async fn wait_until_registered(&self) {
+        let mut registrations = self.0.registrations.subscribe();
         // The sender lives as long as the client.
-        drop(registered.wait_for(|count| *count > 0).await);
+        drop(registrations.wait_for(|count| *count > 0).await);
     }
     /// When a server last responded.
     pub fn last_contact(&self) -> Time {
@@ -124,20 +124,20 @@ impl Client {
     }
     /// The IDs of this node's allocations, including terminal ones.
     pub fn allocations(&self) -> Vec<AllocationId> {
-        self.0.lock().keys().copied().collect()
+        self.0.lock_allocations().keys().copied().collect()
     }
     /// The latest assignment of each allocation. Terminal ones have no resources.
-    pub fn assigned(&self) -> Vec<Arc<AssignedAllocation>> {
-        self.0.lock().values().map(|shared| Arc::clone(&shared.lock().assigned)).collect()
+    pub fn assignments(&self) -> Vec<Arc<AssignedAllocation>> {
+        self.0.lock_allocations().values().map(|shared| Arc::clone(&shared.lock().assigned)).collect()
     }
     /// The client status of an allocation.
     pub fn allocation_status(&self, id: AllocationId) -> Result<ClientStatus, RequestError> {
-        Ok(self.0.shared(id)?.lock().client_state.client_status)
+        Ok(self.0.shared_alloc(id)?.lock().client_state.client_status)
     }
 
     /// The latest result of each check of an allocation that is registered now, by the check's ID.
     pub fn allocation_checks(&self, id: AllocationId) -> Result<BTreeMap<String, AllocCheckStatus>, RequestError> {
-        let shared = self.0.shared(id)?;
+        let shared = self.0.shared_alloc(id)?;
         let assigned = shared.assigned();
         let statuses = shared.services().statuses(&assigned.allocation.name);
         Ok(statuses)
@@ -146,34 +146,39 @@ impl Client {
     /// Restarts the running tasks of an allocation, or one task. Returns when the old processes have exited, as
     /// `restart_all` does.
     pub async fn restart(&self, id: AllocationId, task: Option<&str>) -> Result<(), RequestError> {
-        let which = task.map_or(Restart::Running, |task| Restart::Task(task.into()));
-        self.request(id, |reply| Message::Restart(which, reply), RequestError::ShouldNotRun).await
+        let scope = task.map_or(RestartRequest::RunningTasks, |task| RestartRequest::Task(task.into()));
+        self.request(id, |reply| RunnerMessage::RestartRequest(scope, reply), RequestError::ShouldNotRun).await
     }
 
     /// Restarts all tasks of an allocation in lifecycle order, including finished ones.
     pub async fn restart_all(&self, id: AllocationId) -> Result<(), RequestError> {
-        self.request(id, |reply| Message::Restart(Restart::All, reply), RequestError::ShouldNotRun).await
+        self.request(
+            id,
+            |reply| RunnerMessage::RestartRequest(RestartRequest::AllTasks, reply),
+            RequestError::ShouldNotRun,
+        )
+        .await
     }
 
     /// Sends a signal by name to the running tasks of an allocation, or to one task.
     pub async fn signal(&self, id: AllocationId, task: Option<&str>, signal: &str) -> Result<(), RequestError> {
-        let message = |reply| Message::Signal(task.map(Into::into), signal.to_owned(), reply);
+        let message = |reply| RunnerMessage::Signal(task.map(Into::into), signal.to_owned(), reply);
         match self.request(id, message, RequestError::NotRunning).await {
             Err(RequestError::NotRunning) => Err(self.not_running_error(id, task)?),
-            done => done,
+            result => result,
         }
     }
 
     /// The "not running" error for each addressed task, in Nomad's format.
     fn not_running_error(&self, id: AllocationId, task: Option<&str>) -> Result<RequestError, RequestError> {
-        let shared = self.0.shared(id)?;
+        let shared = self.0.shared_alloc(id)?;
         let view = shared.lock();
         let group = view.group().map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
-        let addressed = group.iter().filter(|one| task.is_none_or(|task| task == &*one.name));
+        let addressed = group.iter().filter(|candidate| task.is_none_or(|task| task == &*candidate.name));
         let message = RequestError::NotRunning.to_string();
-        let errors: Vec<_> = addressed.map(|one| (one.name.to_string(), message.clone())).collect();
+        let errors: Vec<_> = addressed.map(|candidate| (candidate.name.to_string(), message.clone())).collect();
         Ok(match (errors.is_empty(), task) {
-            (false, _) => RequestError::Tasks(errors),
+            (false, _) => RequestError::SignalFailed(errors),
             (true, Some(task)) => RequestError::UnknownTask(task.to_owned()),
             (true, None) => RequestError::NotRunning,
         })
@@ -189,23 +194,23 @@ impl Client {
     pub async fn destroy_allocations(&self) {
         // The servers would otherwise place the allocations here again.
         self.0.host_shutdown.store(true, Ordering::Release);
-        for wave in self.0.shutdown_waves() {
-            self.destroy_all(wave).await;
+        for phase in self.0.shutdown_phases() {
+            self.destroy_all(phase).await;
         }
         self.0.context.storage.release_base_dirs().await;
     }
 
-    async fn destroy_all(&self, all: Vec<Arc<SharedAlloc>>) {
-        for shared in &all {
+    async fn destroy_all(&self, allocations: Vec<Arc<SharedAlloc>>) {
+        for shared in &allocations {
             // A terminal allocation has no runner.
-            drop(shared.runner.send(Message::End).await);
+            drop(shared.runner.send(RunnerMessage::AgentShutdown).await);
         }
         let mut removals = Vec::new();
-        for shared in all {
+        for shared in allocations {
             let context = Arc::clone(&self.0.context);
             let removal = async move {
                 shared.runner.closed().await;
-                runner::remove(&context, &shared).await;
+                runner::remove_allocation(&context, &shared).await;
             };
             removals.push(self.0.context.runtime.tasks.spawn(TaskKind::Background, removal));
         }
@@ -217,15 +222,15 @@ impl Client {
     async fn request(
         &self,
         id: AllocationId,
-        message: impl FnOnce(oneshot::Sender<Result<(), RequestError>>) -> Message,
+        message: impl FnOnce(oneshot::Sender<Result<(), RequestError>>) -> RunnerMessage,
         terminal_error: RequestError,
     ) -> Result<(), RequestError> {
-        let runner = self.0.shared(id)?.runner.clone();
-        let (reply, answer) = oneshot::channel();
+        let runner = self.0.shared_alloc(id)?.runner.clone();
+        let (reply, response) = oneshot::channel();
         if runner.send(message(reply)).await.is_err() {
             return Err(terminal_error);
         }
-        answer.await.unwrap_or(Err(terminal_error))
+        response.await.unwrap_or(Err(terminal_error))
     }
 }
 
@@ -234,12 +239,12 @@ impl Inner {
         let now = context.runtime.clock.now();
         Self {
             context,
-            registered: watch::Sender::new(0),
+            registrations: watch::Sender::new(0),
             last_contact: AtomicI64::new(now.0),
             contact,
             heartbeat_ttl: AtomicI64::new(0),
             heartbeat_now: tokio::sync::Notify::new(),
-            host_usage: HostUsage::begin(),
+            host_usage: HostUsage::new(),
             host_shutdown: AtomicBool::new(false),
             volume_reloads: watch::Sender::new(0),
             allocations: Mutex::default(),
@@ -249,7 +254,7 @@ impl Inner {
         }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<SharedAlloc>>> {
+    pub(crate) fn lock_allocations(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<SharedAlloc>>> {
         self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -262,22 +267,22 @@ impl Inner {
     }
 
     /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
-    pub(crate) fn shutdown_waves(&self) -> [Vec<Arc<SharedAlloc>>; 2] {
-        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
-        let (plugins, others) = all.into_iter().partition(|shared| shared.lock().is_active_plugin());
+    pub(crate) fn shutdown_phases(&self) -> [Vec<Arc<SharedAlloc>>; 2] {
+        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
+        let (plugins, others) = allocations.into_iter().partition(|shared| shared.lock().is_active_plugin());
         [others, plugins]
     }
 
     /// An allocation of this node.
-    pub fn shared(&self, id: AllocationId) -> Result<Arc<SharedAlloc>, RequestError> {
-        self.lock().get(&id).cloned().ok_or(RequestError::UnknownAllocation(id))
+    pub fn shared_alloc(&self, id: AllocationId) -> Result<Arc<SharedAlloc>, RequestError> {
+        self.lock_allocations().get(&id).cloned().ok_or(RequestError::UnknownAllocation(id))
     }
 
     /// The allocations that have `stop_on_client_after`, with that duration.
-    pub fn with_disconnect_limit(&self) -> Vec<(Arc<SharedAlloc>, Duration)> {
-        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
+    pub fn allocations_with_disconnect_limit(&self) -> Vec<(Arc<SharedAlloc>, Duration)> {
+        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
         let mut limited = Vec::new();
-        for shared in all.into_iter().filter(|shared| !shared.runner.is_closed()) {
+        for shared in allocations.into_iter().filter(|shared| !shared.runner.is_closed()) {
             let limit = shared.lock().group().and_then(|(_, group)| group.disconnect_rules().stop_after);
             if let Some(limit) = limit {
                 limited.push((shared, limit.to_std()));
@@ -289,10 +294,10 @@ impl Inner {
     /// Stops allocations whose `stop_on_client_after` has expired.
     pub fn check_contact(&self) {
         let mut is_near_limit = false;
-        for (shared, limit) in self.with_disconnect_limit() {
+        for (shared, limit) in self.allocations_with_disconnect_limit() {
             if self.contact.is_lost_for(limit) {
                 // If the inbox is full, the next check repeats the message.
-                drop(shared.runner.try_send(Message::OutOfContact));
+                drop(shared.runner.try_send(RunnerMessage::DisconnectTimeout));
             }
             is_near_limit |= self.contact.time_since_contact() * 3 >= limit;
         }

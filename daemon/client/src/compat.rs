@@ -1,23 +1,23 @@
 //! Compatibility test: this release reads the state directory of every earlier one (assignment, progress, metadata,
-//! identity). `tests/kept/*.json` has the expected values.
+//! identity). `tests/golden/*.json` has the expected values.
 
-use nomadd_kept::Kept;
 use nomadd_model::CheckState;
 use nomadd_rpc::AssignedAllocation;
+use nomadd_testkit::GoldenFiles;
 
 use crate::allocation::machine::StoredProgress;
 use crate::identity;
-use crate::metadata::Changes;
+use crate::metadata::MetadataChanges;
 use crate::services::registry::{SavedCheck, SavedChecks};
 use crate::store::{HookKey, Store, StoredAllocation as Restored};
 use crate::testing::TempDir;
 
 /// Packs files into one buffer: for each, its name and length on a line each, then its bytes.
-fn packed(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
+fn pack(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     files.iter().flat_map(|(name, bytes)| [format!("{name}\n{}\n", bytes.len()).as_bytes(), bytes].concat()).collect()
 }
 
-fn unpack(mut packed: &[u8], into: &std::path::Path) {
+fn unpack(mut packed: &[u8], directory: &std::path::Path) {
     let line = |rest: &mut &[u8]| {
         let end = rest.iter().position(|byte| *byte == b'\n').unwrap();
         let text = String::from_utf8(rest[..end].to_vec()).unwrap();
@@ -25,7 +25,7 @@ fn unpack(mut packed: &[u8], into: &std::path::Path) {
         text
     };
     while !packed.is_empty() {
-        let path = into.join(line(&mut packed));
+        let path = directory.join(line(&mut packed));
         let length: usize = line(&mut packed).parse().unwrap();
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, &packed[..length]).unwrap();
@@ -35,10 +35,10 @@ fn unpack(mut packed: &[u8], into: &std::path::Path) {
 
 #[test]
 fn the_state_of_every_release_is_read_correctly() {
-    let mut kept = Kept::of(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
-    let assigned: AssignedAllocation = serde_json::from_str(include_str!("../tests/kept/assigned.json")).unwrap();
-    let progress: StoredProgress = serde_json::from_str(include_str!("../tests/kept/progress.json")).unwrap();
-    let changes = Changes::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
+    let mut golden = GoldenFiles::new(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
+    let assigned: AssignedAllocation = serde_json::from_str(include_str!("../tests/golden/assigned.json")).unwrap();
+    let progress: StoredProgress = serde_json::from_str(include_str!("../tests/golden/progress.json")).unwrap();
+    let changes = MetadataChanges::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
     let id = assigned.allocation.id;
     let subdirectory = format!("allocations/{id}");
     let names = ["node", "metadata", &format!("{subdirectory}/allocation"), &format!("{subdirectory}/progress")];
@@ -54,7 +54,7 @@ fn the_state_of_every_release_is_read_correctly() {
     };
     let secret = [9_u8; 16];
     let sample = (format!("00000002-0000-4000-8000-000000000002 {secret:?}"), changes, assigned, progress);
-    kept.check(
+    golden.check(
         "state",
         &[sample],
         |(_, changes, assigned, progress)| {
@@ -64,7 +64,7 @@ fn the_state_of_every_release_is_read_correctly() {
             store.put_metadata(changes).unwrap();
             store.put_assigned(assigned).unwrap();
             store.put_progress(id, progress).unwrap();
-            packed(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())))
+            pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())))
         },
         |bytes| {
             let dir = TempDir::new("kept");
@@ -74,8 +74,8 @@ fn the_state_of_every_release_is_read_correctly() {
             let store = Store::open(dir.path()).unwrap();
             store.put_assigned(&found.2).unwrap();
             store.put_progress(id, &found.3).unwrap();
-            let again = packed(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())));
-            assert!(again == bytes, "no field is dropped");
+            let rewritten = pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())));
+            assert!(rewritten == bytes, "no field is dropped");
             found
         },
     );
@@ -83,14 +83,14 @@ fn the_state_of_every_release_is_read_correctly() {
     let states = [("a".to_owned(), state), ("b".to_owned(), SavedCheck::default())].into();
     let (key, file) =
         (HookKey { allocation: id, task: None, hook: "checks" }, format!("{subdirectory}/hooks/alloc/checks"));
-    kept.check(
+    golden.check(
         "checks",
         &[SavedChecks { states, never_passed: vec!["b".to_owned()] }],
         |checks| {
             let dir = TempDir::new("kept");
             std::fs::create_dir_all(dir.path().join(&subdirectory)).unwrap();
             Store::open(dir.path()).unwrap().put_hook_state(&key, checks).unwrap();
-            packed(&[(file.as_str(), std::fs::read(dir.path().join(&file)).unwrap())])
+            pack(&[(file.as_str(), std::fs::read(dir.path().join(&file)).unwrap())])
         },
         |bytes| {
             let dir = TempDir::new("kept");
@@ -98,5 +98,5 @@ fn the_state_of_every_release_is_read_correctly() {
             Store::open(dir.path()).unwrap().hook_state(&key).unwrap().unwrap()
         },
     );
-    kept.finish();
+    golden.finish();
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nomadd_discovery::upstream::ConsulConfig;
 use nomadd_driver::DriverConfig;
 use nomadd_driver::artifact::ArtifactConfig;
-use nomadd_driver::registry::Switch;
+use nomadd_driver::registry::DriverState;
 use nomadd_model::{Duration, TemplateSettings};
 use nomadd_network::{Bridge, Discovery};
 
@@ -79,7 +79,7 @@ pub struct ClientConfig {
     /// Named networks, by name.
     pub host_networks: BTreeMap<String, HostNetwork>,
     /// The preferred address family for ports; `None` means IPv4.
-    pub preferred_family: Option<Family>,
+    pub preferred_family: Option<AddressFamily>,
     /// The settings of allocation networks.
     pub network: NetworkConfig,
     /// The first dynamic port.
@@ -95,7 +95,7 @@ pub struct ClientConfig {
     /// The process supervisor to use.
     pub supervisor: nomadd_supervisor::Choice,
     /// Whether task output is copied to the journal.
-    pub journal: nomadd_supervisor::Journal,
+    pub journal: nomadd_supervisor::JournalMode,
     /// The executor's binary; `None` looks next to the agent's.
     pub executor: Option<PathBuf>,
     /// The default rlimits of tasks: those that the agent started with, if it raised its own.
@@ -120,7 +120,7 @@ pub enum Loopback {
 
 /// An IP address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Family {
+pub enum AddressFamily {
     /// IPv4.
     V4,
     /// IPv6.
@@ -131,9 +131,9 @@ pub enum Family {
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
     /// The directories of CNI plugins.
-    pub plugins: Vec<PathBuf>,
+    pub plugin_dirs: Vec<PathBuf>,
     /// The directory of CNI network configurations.
-    pub configurations: PathBuf,
+    pub config_dir: PathBuf,
     /// The bridge that groups share.
     pub bridge: Bridge,
     /// The host addresses on which mapped ports are bound.
@@ -146,16 +146,16 @@ pub struct NetworkConfig {
 pub enum PortBindScope {
     /// All addresses of the host.
     #[default]
-    EveryAddress,
+    AllAddresses,
     /// Only the address that the port was assigned on.
-    OwnAddress,
+    AssignedAddress,
 }
 
 impl Default for NetworkConfig {
     fn default() -> Self {
-        let nomadd_network::Config { plugins, configurations, bridge, .. } =
+        let nomadd_network::Config { plugin_dirs, config_dir, bridge, .. } =
             nomadd_network::Config::new(PathBuf::new(), PathBuf::new());
-        Self { plugins, configurations, bridge, port_bind_scope: PortBindScope::default() }
+        Self { plugin_dirs, config_dir, bridge, port_bind_scope: PortBindScope::default() }
     }
 }
 
@@ -200,7 +200,7 @@ pub struct GcConfig {
     /// The interval between collections.
     pub interval: Duration,
     /// How many allocations are removed concurrently.
-    pub parallel: usize,
+    pub parallel_destroys: usize,
     /// The disk usage in percent above which allocations are collected.
     pub disk_usage_threshold: f64,
     /// The inode usage in percent above which allocations are collected.
@@ -213,7 +213,7 @@ impl Default for GcConfig {
     fn default() -> Self {
         Self {
             interval: Duration::from_secs(60),
-            parallel: 2,
+            parallel_destroys: 2,
             disk_usage_threshold: 80.0,
             inode_usage_threshold: 70.0,
             max_allocs: 50,
@@ -223,7 +223,7 @@ impl Default for GcConfig {
 
 /// The directory of container images and named volumes. It is next to `alloc_dir`, since that disk is meant for large
 /// data.
-pub fn images(alloc_dir: &Path) -> PathBuf {
+pub fn images_dir(alloc_dir: &Path) -> PathBuf {
     alloc_dir.with_file_name("images")
 }
 
@@ -235,20 +235,20 @@ const DENIED_USERS: &str = "root,Administrator";
 impl ClientConfig {
     /// Whether `client.options` (`user.denylist`, `user.checked_drivers`) forbid tasks of a driver to run as a user. Blocking.
     pub fn denies_user(&self, driver: &str, user: &str) -> bool {
-        let listed = |names: &[&str], default_list: &str| {
+        let option_list = |names: &[&str], default_list: &str| {
             let configured = names.iter().find_map(|name| self.options.get(*name));
             let list = configured.map_or(default_list, String::as_str).split(',').map(|name| name.trim().to_owned());
             list.filter(|name| !name.is_empty()).collect::<Vec<_>>()
         };
-        if !listed(&["user.checked_drivers"], CHECKED_DRIVERS).iter().any(|name| name == driver) {
+        if !option_list(&["user.checked_drivers"], CHECKED_DRIVERS).iter().any(|name| name == driver) {
             return false;
         }
         // A numeric ID names the same user, and so does `user:group`, whose group may exist only in the image.
         let user = user.split_once(':').map_or(user, |(user, _)| user);
-        let uid = |name: &str| nomadd_supervisor::users::lookup(name).ok().map(|found| found.uid);
-        let wanted = uid(user);
-        let denied = listed(&["user.denylist", "user.blacklist"], DENIED_USERS);
-        denied.iter().any(|name| name == user || (wanted.is_some() && uid(name) == wanted))
+        let uid = |name: &str| nomadd_supervisor::users::lookup(name).ok().map(|account| account.uid);
+        let user_uid = uid(user);
+        let denied = option_list(&["user.denylist", "user.blacklist"], DENIED_USERS);
+        denied.iter().any(|name| name == user || (user_uid.is_some() && uid(name) == user_uid))
     }
 
     /// Nomad's defaults, with the directories below `data_dir`.
@@ -292,7 +292,7 @@ impl ClientConfig {
             node_max_allocs: 0,
             cgroup_parent: "nomad.slice".to_owned(),
             supervisor: nomadd_supervisor::Choice::Auto,
-            journal: nomadd_supervisor::Journal::default(),
+            journal: nomadd_supervisor::JournalMode::default(),
             executor: None,
             task_rlimits: Vec::new(),
             drivers: DriverConfig::default(),
@@ -313,8 +313,8 @@ impl ClientConfig {
             ..GcConfig::default()
         };
         config.drivers.raw_exec.enabled = true;
-        config.drivers.docker.volumes = true;
-        config.drivers.mock_driver = Switch::On;
+        config.drivers.docker.volumes_enabled = true;
+        config.drivers.mock_driver = DriverState::Enabled;
         config
     }
 }
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_drivers_run_nothing_as_root_whatever_it_is_called() {
+    fn user_denylist_applies_to_checked_drivers_by_name_and_uid() {
         let mut config = ClientConfig::new("/nowhere");
         for root in ["root", "0", "root:0"] {
             assert!(config.denies_user("exec", root) && !config.denies_user("raw_exec", root), "{root}");

@@ -16,7 +16,7 @@ pub struct Contact {
     /// When this agent started.
     agent_started_at: Duration,
     /// When a server first responded to this agent.
-    first: OnceLock<Duration>,
+    first_response: OnceLock<Duration>,
     /// The last response, in milliseconds.
     last_response: AtomicU64,
 }
@@ -25,35 +25,35 @@ impl Contact {
     /// Continues from the time that an earlier agent persisted, or from now.
     pub fn resume(persisted: Option<Duration>) -> Self {
         let agent_started_at = since_boot();
-        let contact = Self { agent_started_at, first: OnceLock::new(), last_response: AtomicU64::new(0) };
-        contact.set(persisted.unwrap_or(agent_started_at));
+        let contact = Self { agent_started_at, first_response: OnceLock::new(), last_response: AtomicU64::new(0) };
+        contact.set_last_response(persisted.unwrap_or(agent_started_at));
         contact
     }
 
     /// Records a response from a server.
-    pub fn renew(&self) {
+    pub fn record_response(&self) {
         let now = since_boot();
-        self.first.get_or_init(|| now);
-        self.set(now);
+        self.first_response.get_or_init(|| now);
+        self.set_last_response(now);
     }
 
-    fn set(&self, last_response: Duration) {
+    fn set_last_response(&self, last_response: Duration) {
         self.last_response.store(u64::try_from(last_response.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// When a server last responded, measured from the boot.
-    pub fn last(&self) -> Duration {
+    pub fn last_response_at(&self) -> Duration {
         Duration::from_millis(self.last_response.load(Ordering::Relaxed))
     }
 
     /// The time since the last response.
     pub fn time_since_contact(&self) -> Duration {
-        since_boot().saturating_sub(self.last())
+        since_boot().saturating_sub(self.last_response_at())
     }
 
     /// The time between the first and the last response to this agent. The first may come long after its start.
     pub fn connected_duration(&self) -> Duration {
-        self.first.get().map_or(Duration::ZERO, |first| self.last().saturating_sub(*first))
+        self.first_response.get().map_or(Duration::ZERO, |first_at| self.last_response_at().saturating_sub(*first_at))
     }
 
     /// Whether tasks with this `stop_on_client_after` must be stopped.
@@ -83,15 +83,18 @@ mod tests {
         let contact = Contact::resume(Some(Duration::ZERO));
         assert!(contact.time_since_contact() >= uptime, "no server has responded since the boot");
         assert_eq!(contact.connected_duration(), Duration::ZERO);
-        contact.renew();
-        assert!(contact.last() >= Duration::from_millis(uptime.as_millis() as u64));
-        assert!(Contact::resume(None).last() >= contact.last(), "without a persisted time, it counts from now");
+        contact.record_response();
+        assert!(contact.last_response_at() >= Duration::from_millis(uptime.as_millis() as u64));
+        assert!(
+            Contact::resume(None).last_response_at() >= contact.last_response_at(),
+            "without a persisted time, it counts from now"
+        );
     }
 
     #[test]
     fn contact_duration_counts_from_the_first_response() {
         let contact = Contact { agent_started_at: Duration::ZERO, ..Contact::resume(None) };
-        contact.renew();
+        contact.record_response();
         assert_eq!(contact.connected_duration(), Duration::ZERO);
     }
 

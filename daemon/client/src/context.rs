@@ -21,7 +21,7 @@ use crate::metadata::DynamicMetadata;
 use crate::node::NodeHandle;
 use crate::storage::Storage;
 use crate::store::Store;
-use crate::updates::Updates;
+use crate::updates::UpdateQueue;
 use crate::uplink::Uplink;
 use crate::vault::Vault;
 
@@ -64,7 +64,7 @@ pub struct Context {
     /// The dynamic node metadata.
     pub metadata: DynamicMetadata,
     /// The queue of allocation updates for the servers.
-    pub updates: Updates,
+    pub updates: UpdateQueue,
     /// The part of the agent's environment that tasks may inherit.
     pub host_environment: BTreeMap<String, String>,
     /// The device of the default route.
@@ -92,7 +92,7 @@ impl std::fmt::Debug for Context {
 }
 
 /// The arguments of [`Context::new`].
-pub struct Parts {
+pub struct ContextParts {
     /// The configuration.
     pub config: ClientConfig,
     /// The node's ID and secret.
@@ -130,8 +130,8 @@ const TRANSFER_THREADS: usize = 4;
 
 impl Context {
     /// Builds the context and its thread pools.
-    pub fn new(parts: Parts) -> Self {
-        let Parts {
+    pub fn new(parts: ContextParts) -> Self {
+        let ContextParts {
             config,
             identity,
             runtime,
@@ -147,11 +147,11 @@ impl Context {
             consul,
         } = parts;
         let host_environment = host_environment(&config, std::env::vars_os());
-        let (pool, import_pool) = (Pool::threads(FILE_THREADS), Pool::threads(TRANSFER_THREADS));
+        let (pool, import_pool) = (Pool::with_threads(FILE_THREADS), Pool::with_threads(TRANSFER_THREADS));
         let (start_pool, cleanup_pool, read_pool) =
-            (Pool::threads(START_THREADS), Pool::threads(START_THREADS), Pool::threads(FILE_THREADS));
-        let (removal_pool, export_pool) = (Pool::threads(TRANSFER_THREADS), Pool::threads(TRANSFER_THREADS));
-        let updates = Updates::default();
+            (Pool::with_threads(START_THREADS), Pool::with_threads(START_THREADS), Pool::with_threads(FILE_THREADS));
+        let (removal_pool, export_pool) = (Pool::with_threads(TRANSFER_THREADS), Pool::with_threads(TRANSFER_THREADS));
+        let updates = UpdateQueue::default();
         let catalog = crate::catalog::cache(node.clone(), consul.as_ref(), runtime.clone());
         Self {
             config,
@@ -231,14 +231,14 @@ fn host_environment(
     variables: impl Iterator<Item = (std::ffi::OsString, std::ffi::OsString)>,
 ) -> BTreeMap<String, String> {
     let configured = config.options.get("env.denylist").or_else(|| config.options.get("env.blacklist"));
-    let hidden: Vec<&str> = match configured {
+    let denylist: Vec<&str> = match configured {
         Some(list) => list.split(',').map(str::trim).collect(),
         None => CREDENTIAL_VARIABLES.to_vec(),
     };
     variables
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .filter(|(name, _)| !SYSTEMD_VARIABLES.contains(&name.as_str()))
-        .filter(|(name, _)| !hidden.contains(&name.as_str()) && !name.starts_with("NOMADD_"))
+        .filter(|(name, _)| !denylist.contains(&name.as_str()) && !name.starts_with("NOMADD_"))
         .collect()
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use nomadd_model::{Bytes, VolumeOperation, VolumeOutcome};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Connection, Method, NodeControlRequest, NodeOrder, NodeVolumeResult, Tunnel, TunnelHello, encode,
+    Acknowledged, Connection, Method, NodeControlMessage, NodeControlRequest, NodeVolumeResult, Tunnel, TunnelHello,
+    encode,
 };
 use nomadd_runtime::TaskKind;
 
@@ -32,40 +33,40 @@ impl Client {
     }
 
     /// Keeps the control stream open for as long as the client runs.
-    pub fn offer(&self, connection: Arc<dyn Connection>, serve: TunnelHandler) {
+    pub fn serve_control_stream(&self, connection: Arc<dyn Connection>, handler: TunnelHandler) {
         let inner = Arc::clone(&self.0);
         let tasks = inner.context.runtime.tasks.clone();
-        tasks.spawn(TaskKind::ClientStream, control_loop(inner, connection, serve));
+        tasks.spawn(TaskKind::ClientStream, control_loop(inner, connection, handler));
     }
 }
 
-async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve: TunnelHandler) {
-    let mut registered = inner.registered.subscribe();
+async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, handler: TunnelHandler) {
+    let mut registrations = inner.registrations.subscribe();
     let (node_id, secret) = (inner.context.identity.id, inner.context.identity.secret);
     let Ok(request) = encode(&NodeControlRequest { node_id, secret }) else { return };
     loop {
-        if registered.wait_for(|count| *count > 0).await.is_err() {
+        if registrations.wait_for(|count| *count > 0).await.is_err() {
             return;
         }
         match connection.subscribe(Method::NodeControl, request.clone()).await {
-            Ok(mut orders) => {
+            Ok(mut messages) => {
                 // The servers may have missed heartbeats while the stream was closed.
                 inner.heartbeat_now.notify_one();
                 let serving = async {
-                    while let Some(Ok(order)) = orders.next::<NodeOrder>().await {
-                        let id = match order {
-                            NodeOrder::OpenTunnel { id } => id,
-                            NodeOrder::Volume { id, operation } => {
-                                let run = run_volume_order(Arc::clone(&inner.context), id, operation);
+                    while let Some(Ok(message)) = messages.next::<NodeControlMessage>().await {
+                        let id = match message {
+                            NodeControlMessage::OpenTunnel { id } => id,
+                            NodeControlMessage::Volume { id, operation } => {
+                                let run = run_volume_request(Arc::clone(&inner.context), id, operation);
                                 inner.context.runtime.tasks.spawn(TaskKind::Background, run);
                                 continue;
                             }
-                            NodeOrder::Ping => continue,
+                            NodeControlMessage::Ping => continue,
                         };
-                        let (connection, serve) = (Arc::clone(&connection), Arc::clone(&serve));
+                        let (connection, handler) = (Arc::clone(&connection), Arc::clone(&handler));
                         inner.context.runtime.tasks.spawn(TaskKind::HttpConnection, async move {
                             match connection.tunnel(TunnelHello::Reverse { id, node_id, secret }).await {
-                                Ok(tunnel) => serve(tunnel).await,
+                                Ok(tunnel) => handler(tunnel).await,
                                 Err(error) => tracing::debug!(%error, "cannot open a tunnel that a server requested"),
                             }
                         });
@@ -74,7 +75,7 @@ async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve:
                 // A displaced agent closes its stream, which would otherwise make the node look alive.
                 tokio::select! {
                     () = serving => {}
-                    () = crate::sync::displaced(&inner) => {}
+                    () = crate::sync::wait_until_displaced(&inner) => {}
                 }
             }
             Err(error) => tracing::debug!(%error, "cannot open this node's control stream; retrying"),
@@ -84,14 +85,14 @@ async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve:
 }
 
 /// Runs a volume operation for a server, and sends it the result. A server that gets none repeats the request.
-async fn run_volume_order(context: Arc<Context>, id: [u8; 16], operation: Box<VolumeOperation>) {
-    let (outcome, error) = match context.storage.operation(*operation).await {
+async fn run_volume_request(context: Arc<Context>, id: [u8; 16], operation: Box<VolumeOperation>) {
+    let (outcome, error) = match context.storage.run_operation(*operation).await {
         Ok(outcome) => (outcome, None),
         Err(error) => (VolumeOutcome::default(), Some(error.into())),
     };
-    let order = Bytes(id.to_vec());
+    let request_id = Bytes(id.to_vec());
     let result =
-        NodeVolumeResult { node_id: context.identity.id, secret: context.identity.secret, order, outcome, error };
+        NodeVolumeResult { node_id: context.identity.id, secret: context.identity.secret, request_id, outcome, error };
     let sent = call::<_, Acknowledged>(&*context.connection, Method::NodeVolumeResult, &result);
     if !matches!(tokio::time::timeout(RESULT_TIMEOUT, sent).await, Ok(Ok(_))) {
         tracing::warn!("the result of a volume operation did not reach the server");

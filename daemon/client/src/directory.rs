@@ -38,10 +38,10 @@ pub enum DirectoryError {
     )]
     TaskName(String),
     /// A system call failed.
-    #[error("cannot {what} {}", path.display())]
+    #[error("cannot {operation} {}", path.display())]
     System {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The path it was applied to.
         path: PathBuf,
         /// The I/O error.
@@ -98,7 +98,7 @@ impl AllocationDirectory {
         &self.root
     }
     /// `alloc`: shared by the tasks.
-    pub fn shared(&self) -> PathBuf {
+    pub fn shared_dir(&self) -> PathBuf {
         self.root.join("alloc")
     }
     /// `alloc/logs`.
@@ -115,48 +115,48 @@ impl AllocationDirectory {
     /// Creates the shared directories.
     pub fn build(&self, access: DirAccess) -> Result<(), DirectoryError> {
         // The sticky bit protects a single user's files. Several users may need to replace each other's files.
-        let (root_mode, shared) = match access {
+        let (root_mode, shared_mode) = match access {
             DirAccess::Mounts => (0o700, 0o777),
             DirAccess::Host => (0o711, 0o1777),
             DirAccess::SeveralUsers => (0o711, 0o777),
         };
-        create_directory(&self.root, root_mode, Parents::Make)?;
+        create_directory(&self.root, root_mode, Parents::Create)?;
         // A disk migration may have created it already.
         set_mode(&self.root, root_mode)?;
-        create_directory(&self.shared(), shared, Parents::Expect)?;
+        create_directory(&self.shared_dir(), shared_mode, Parents::MustExist)?;
         for name in ["logs", "tmp", "data"] {
-            create_directory(&self.shared().join(name), shared, Parents::Expect)?;
+            create_directory(&self.shared_dir().join(name), shared_mode, Parents::MustExist)?;
         }
         Ok(())
     }
 
     /// Creates a task's directory without its subdirectories.
     pub fn build_task_root(&self, name: &str) -> Result<(), DirectoryError> {
-        if !is_usable(name) {
+        if !is_valid_task_name(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
         }
-        create_directory(&self.task(name).root, 0o700, Parents::Expect)
+        create_directory(&self.task(name).root, 0o700, Parents::MustExist)
     }
 
     /// Creates a task's directories, owned by root until `chown_task_dirs`. `secrets_mb` is the size of the secrets
     /// tmpfs.
     pub fn build_task(&self, name: &str, secrets_mb: i64) -> Result<TaskDirectory, DirectoryError> {
-        if !is_usable(name) {
+        if !is_valid_task_name(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
         }
         let task = self.task(name);
-        create_directory(&task.root, 0o700, Parents::Expect)?;
-        create_directory(&task.local, 0o700, Parents::Expect)?;
-        create_directory(&task.root.join("tmp"), 0o1777, Parents::Expect)?;
+        create_directory(&task.root, 0o700, Parents::MustExist)?;
+        create_directory(&task.local, 0o700, Parents::MustExist)?;
+        create_directory(&task.root.join("tmp"), 0o1777, Parents::MustExist)?;
         let megabytes = if secrets_mb > 0 { secrets_mb } else { 1 };
         create_tmpfs_directory(&task.secrets, megabytes)?;
         // This is not a tmpfs by default: most tasks do not use it, and each unmount takes tens of milliseconds.
-        create_directory(&task.private, 0o700, Parents::Expect)?;
+        create_directory(&task.private, 0o700, Parents::MustExist)?;
         Ok(task)
     }
 
     /// Mounts a tmpfs on the `private` directory of a task whose credentials are saved there.
-    pub fn keep_private_in_memory(&self, name: &str, megabytes: i64) -> Result<(), DirectoryError> {
+    pub fn mount_private_tmpfs(&self, name: &str, megabytes: i64) -> Result<(), DirectoryError> {
         create_tmpfs_directory(&self.task(name).private, megabytes)
     }
 
@@ -199,12 +199,13 @@ impl AllocationDirectory {
         while let Some(path) = mount_points()?.into_iter().filter(|path| path.starts_with(&root)).min() {
             // A process that holds a directory open could plant a symlink that leads to another mount of the host.
             let flags = OFlags::PATH | OFlags::CLOEXEC;
-            let unmounted = openat2(CWD, &path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).and_then(|found| {
-                // Make it private first, so that the unmount does not propagate to the host's other mounts.
-                let private_flags = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-                rustix::mount::mount_change(proc_fd_path(&found), private_flags)?;
-                rustix::mount::unmount(proc_fd_path(&found), UnmountFlags::DETACH)
-            });
+            let unmounted =
+                openat2(CWD, &path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).and_then(|mount_point| {
+                    // Make it private first, so that the unmount does not propagate to the host's other mounts.
+                    let private_flags = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
+                    rustix::mount::mount_change(proc_fd_path(&mount_point), private_flags)?;
+                    rustix::mount::unmount(proc_fd_path(&mount_point), UnmountFlags::DETACH)
+                });
             unmounted.map_err(|error| io_error("unmount", &path)(error.into()))?;
         }
         // Tasks may have nested directories to any depth.
@@ -220,18 +221,18 @@ impl AllocationDirectory {
 }
 
 /// Whether a task's name can be the name of its directory.
-pub fn is_usable(name: &str) -> bool {
+pub fn is_valid_task_name(name: &str) -> bool {
     !matches!(name, "" | "." | ".." | "alloc") && name.len() <= 255 && !name.contains(['/', '\0'])
 }
 
 enum Parents {
-    Make,
-    Expect,
+    Create,
+    MustExist,
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError + use<> {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError + use<> {
     let path = path.to_owned();
-    move |source| DirectoryError::System { what, path, source }
+    move |source| DirectoryError::System { operation, path, source }
 }
 
 /// Creates a directory with exactly this mode, regardless of the umask.
@@ -239,7 +240,7 @@ fn create_directory(path: &Path, mode: u32, parents: Parents) -> Result<(), Dire
     let mut builder = DirBuilder::new();
     builder.mode(mode);
     let created = match builder.create(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && matches!(parents, Parents::Make) => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && matches!(parents, Parents::Create) => {
             DirBuilder::new().recursive(true).mode(mode).create(path)
         }
         other => other,
@@ -257,18 +258,18 @@ fn create_directory(path: &Path, mode: u32, parents: Parents) -> Result<(), Dire
 
 fn set_mode(path: &Path, mode: u32) -> Result<(), DirectoryError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let set =
+    let result =
         openat(CWD, path, flags, Mode::empty()).and_then(|directory| fchmod(directory, Mode::from_raw_mode(mode)));
-    set.map_err(|error| io_error("set the mode of", path)(error.into()))
+    result.map_err(|error| io_error("set the mode of", path)(error.into()))
 }
 
 /// Creates a directory on a tmpfs, or a plain one if the agent cannot mount.
 fn create_tmpfs_directory(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
     if !rustix::process::geteuid().is_root() {
         // All tasks run as the agent's user, so no other user needs access.
-        return create_directory(path, 0o700, Parents::Expect);
+        return create_directory(path, 0o700, Parents::MustExist);
     }
-    create_directory(path, 0o700, Parents::Expect)?;
+    create_directory(path, 0o700, Parents::MustExist)?;
     if is_mount_point(path) { Ok(()) } else { mount_tmpfs(path, megabytes) }
 }
 
@@ -304,8 +305,8 @@ fn is_mount_point(path: &Path) -> bool {
 
 /// All mount points. The kernel writes spaces and similar characters as octal escapes.
 fn mount_points() -> Result<Vec<PathBuf>, DirectoryError> {
-    let list = Path::new("/proc/self/mountinfo");
-    let bytes = fs::read(list).map_err(io_error("read", list))?;
+    let mountinfo = Path::new("/proc/self/mountinfo");
+    let bytes = fs::read(mountinfo).map_err(io_error("read", mountinfo))?;
     let path = |line: &[u8]| {
         let mut parts = line.split(|byte| *byte == b' ').nth(4)?.split(|byte| *byte == b'\\');
         let mut path = parts.next()?.to_vec();
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_nomads_is_closed_to_other_users_and_is_removed_completely() {
+    fn layout_matches_nomad_restricts_access_and_is_fully_removed() {
         const PATHS: [&str; 10] = [
             "",
             "alloc",
@@ -348,11 +349,12 @@ mod tests {
             "web/private",
         ];
         let dir = TempDir::new("alloc-dir");
-        let own = Owner::User { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
+        let current_user =
+            Owner::User { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
         for (number, access, owner, expected) in [
             (1, DirAccess::Mounts, Owner::Container, "700 777 777 777 777 700 777 1777 777 777"),
-            (2, DirAccess::Host, own, "711 1777 1777 1777 1777 755 755 1777 700 700"),
-            (3, DirAccess::SeveralUsers, own, "711 777 777 777 777 755 755 1777 700 700"),
+            (2, DirAccess::Host, current_user, "711 1777 1777 1777 1777 755 755 1777 700 700"),
+            (3, DirAccess::SeveralUsers, current_user, "711 777 777 777 777 755 755 1777 700 700"),
         ] {
             let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([number; 16]));
             // A disk migration leaves the directory like this.
@@ -408,11 +410,11 @@ mod tests {
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([6; 16]));
         directory.build(DirAccess::Host).unwrap();
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
-        let mut at = openat(CWD, directory.shared(), flags, Mode::empty()).unwrap();
+        let mut current = openat(CWD, directory.shared_dir(), flags, Mode::empty()).unwrap();
         // Deep enough to overflow the stack of a recursive removal.
         for _ in 0..20_000 {
-            rustix::fs::mkdirat(&at, "d", Mode::from(0o755)).unwrap();
-            at = openat(&at, "d", flags, Mode::empty()).unwrap();
+            rustix::fs::mkdirat(&current, "d", Mode::from(0o755)).unwrap();
+            current = openat(&current, "d", flags, Mode::empty()).unwrap();
         }
         directory.destroy().unwrap();
         assert!(!directory.root().exists());
@@ -434,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_whose_name_would_leave_the_directory_is_refused() {
+    fn rejects_task_names_that_escape_the_directory() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([2; 16]));
         directory.build(DirAccess::Host).unwrap();
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_in_the_place_of_a_directory_is_not_followed() {
+    fn symlink_in_place_of_a_directory_is_not_followed() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([3; 16]));
         directory.build(DirAccess::Host).unwrap();

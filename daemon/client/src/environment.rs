@@ -14,7 +14,7 @@ use serde_json::Value;
 
 /// The inputs of a task's environment.
 #[derive(Clone, Copy)]
-pub struct Source<'a> {
+pub struct EnvironmentInputs<'a> {
     /// The node that the task runs on.
     pub node: &'a Node,
     /// The node's region.
@@ -78,23 +78,23 @@ pub struct Environment {
 
 impl Environment {
     /// Builds the environment of a task.
-    pub fn build(source: &Source<'_>) -> Self {
-        let references = node_references(source.node, source.region);
-        let mut environment = Self { variables: builtin(source), references, secrets: SecretMap::default() };
-        for meta in [&source.job.meta, &source.group.meta, &source.task.meta] {
+    pub fn build(inputs: &EnvironmentInputs<'_>) -> Self {
+        let references = node_references(inputs.node, inputs.region);
+        let mut environment = Self { variables: builtin_variables(inputs), references, secrets: SecretMap::default() };
+        for meta in [&inputs.job.meta, &inputs.group.meta, &inputs.task.meta] {
             environment.add_meta(meta);
         }
-        for (name, value) in source.host {
+        for (name, value) in inputs.host {
             environment.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
         // These come after the meta, which a dispatching user chooses and which must not refer to them.
-        environment.variables.extend(source.credentials.variables.0.clone());
-        environment.secrets.clone_from(&source.credentials.secrets);
-        let task_variables: Vec<(String, String)> = source
+        environment.variables.extend(inputs.credentials.variables.0.clone());
+        environment.secrets.clone_from(&inputs.credentials.secrets);
+        let task_variables: Vec<(String, String)> = inputs
             .task
             .env
             .iter()
-            .map(|(name, value)| (clean(&environment.interpolate(name)), environment.interpolate(value)))
+            .map(|(name, value)| (sanitize_name(&environment.interpolate(name)), environment.interpolate(value)))
             .collect();
         environment.variables.extend(task_variables);
         environment
@@ -106,7 +106,7 @@ impl Environment {
         for (key, value) in meta {
             let value = self.interpolate(value);
             for key in [&key.to_uppercase(), key] {
-                let name = clean(&self.interpolate(&format!("NOMAD_META_{key}")));
+                let name = sanitize_name(&self.interpolate(&format!("NOMAD_META_{key}")));
                 self.variables.insert(name, value.clone());
             }
         }
@@ -138,10 +138,10 @@ impl Environment {
                 out.push_str(reference);
                 return out;
             };
-            let (whole, after) = reference.split_at(end + 1);
-            match self.look_up(whole[2..end].trim()) {
+            let (placeholder, after) = reference.split_at(end + 1);
+            match self.lookup(placeholder[2..end].trim()) {
                 Some(value) => out.push_str(value),
-                None => out.push_str(whole),
+                None => out.push_str(placeholder),
             }
             rest = after;
         }
@@ -150,7 +150,7 @@ impl Environment {
     }
 
     /// The value of a variable, or of a reference such as `attr.cpu.arch`.
-    pub fn look_up(&self, reference: &str) -> Option<&str> {
+    pub fn lookup(&self, reference: &str) -> Option<&str> {
         if let Some(name) = reference.strip_prefix("env[").and_then(|rest| rest.strip_suffix(']')) {
             let name = name.trim().trim_matches('"');
             return self.variables.get(name).map(String::as_str);
@@ -161,14 +161,15 @@ impl Environment {
             return Some(value);
         }
         // A reference may use a label or key as the job writes it, such as `${NOMAD_META_my-key}`.
-        let known = self.references.get(reference).or_else(|| self.secrets.get(reference));
-        known.or_else(|| self.variables.get(&clean(reference))).map(String::as_str)
+        let resolved = self.references.get(reference).or_else(|| self.secrets.get(reference));
+        resolved.or_else(|| self.variables.get(&sanitize_name(reference))).map(String::as_str)
     }
 
     /// Replaces the references in a template, in which `$${` and `%%{` are escapes for a literal `${` and `%{`.
     fn render(&self, template: &str) -> String {
-        let part = |text: &str| text.split("%%{").map(|text| self.interpolate(text)).collect::<Vec<_>>().join("%{");
-        template.split("$${").map(part).collect::<Vec<_>>().join("${")
+        let render_segment =
+            |text: &str| text.split("%%{").map(|text| self.interpolate(text)).collect::<Vec<_>>().join("%{");
+        template.split("$${").map(render_segment).collect::<Vec<_>>().join("${")
     }
 
     /// Interpolates a driver's configuration. As in Nomad, every string in it is evaluated as a template again.
@@ -209,9 +210,9 @@ fn node_references(node: &Node, region: &str) -> BTreeMap<String, String> {
 }
 
 /// Nomad's own variables.
-fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
-    let Source { node, region, job, group, allocation, resources, task, parent_cgroup, .. } = *source;
-    let Source { alloc_dir, task_dir, secrets_dir, .. } = *source;
+fn builtin_variables(inputs: &EnvironmentInputs<'_>) -> BTreeMap<String, String> {
+    let EnvironmentInputs { node, region, job, group, allocation, resources, task, parent_cgroup, .. } = *inputs;
+    let EnvironmentInputs { alloc_dir, task_dir, secrets_dir, .. } = *inputs;
     let mut variables = BTreeMap::new();
     let mut set = |name: &str, value: &str| {
         if !value.is_empty() {
@@ -228,7 +229,7 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
     set("NOMAD_ALLOC_ID", &id);
     set("NOMAD_SHORT_ALLOC_ID", &allocation.id.short());
     set("NOMAD_ALLOC_NAME", &allocation.name);
-    set("NOMAD_ALLOC_INDEX", index_of(&allocation.name));
+    set("NOMAD_ALLOC_INDEX", alloc_index(&allocation.name));
     set("NOMAD_TASK_NAME", &task.name);
     set("NOMAD_GROUP_NAME", &group.name);
     set("NOMAD_JOB_ID", &job.id);
@@ -249,54 +250,58 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
     let mapped = port_map(&Value::Object(task.config.clone()));
     for (name, allocated) in &resources.tasks {
         for network in &allocated.networks {
-            legacy_network(&mut variables, task.name == *name, name, network, &mapped);
+            add_task_network_variables(&mut variables, task.name == *name, name, network, &mapped);
         }
     }
     // A group with its own network maps its ports itself.
-    let inside = if has_own_network(group) { BTreeMap::new() } else { mapped };
+    let container_ports = if has_own_network(group) { BTreeMap::new() } else { mapped };
     for port in &resources.shared.ports {
         let mut port = port.clone();
-        port.to = inside.get(port.label.as_str()).copied().unwrap_or(port.to);
+        port.to = container_ports.get(port.label.as_str()).copied().unwrap_or(port.to);
         let port = &port;
-        port_variables(&mut variables, port);
-        if let Some(network) = source.network {
-            alloc_network_variables(&mut variables, port, network);
+        add_port_variables(&mut variables, port);
+        if let Some(network) = inputs.network {
+            add_alloc_network_variables(&mut variables, port, network);
         }
     }
     variables
 }
 
-fn port_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping) {
+fn add_port_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping) {
     let PortMapping { host_ip, label, to, value } = port;
-    let inside = if *to > 0 { *to } else { *value };
+    let inner_port = if *to > 0 { *to } else { *value };
     let address = |port: i64| host_port(host_ip, port);
     for (prefix, text) in [
         ("NOMAD_IP_", host_ip.to_string()),
-        ("NOMAD_PORT_", inside.to_string()),
+        ("NOMAD_PORT_", inner_port.to_string()),
         ("NOMAD_ADDR_", address(*value)),
         ("NOMAD_HOST_IP_", host_ip.to_string()),
         ("NOMAD_HOST_PORT_", value.to_string()),
         ("NOMAD_HOST_ADDR_", address(*value)),
-        ("NOMAD_ALLOC_PORT_", inside.to_string()),
+        ("NOMAD_ALLOC_PORT_", inner_port.to_string()),
     ] {
-        variables.insert(clean(&format!("{prefix}{label}")), text);
+        variables.insert(sanitize_name(&format!("{prefix}{label}")), text);
     }
 }
 
 /// Adds the variables of a port's address inside the allocation's own network.
-fn alloc_network_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping, network: &AllocNetworkStatus) {
+fn add_alloc_network_variables(
+    variables: &mut BTreeMap<String, String>,
+    port: &PortMapping,
+    network: &AllocNetworkStatus,
+) {
     let AllocNetworkStatus { address, address_i_pv6: address6, interface_name, dns: _ } = network;
     let address = if address.is_empty() { address6 } else { address };
     if address.is_empty() {
         return;
     }
-    let inside = if port.to > 0 { port.to } else { port.value };
+    let inner_port = if port.to > 0 { port.to } else { port.value };
     for (prefix, text) in [
         ("NOMAD_ALLOC_INTERFACE_", interface_name.clone()),
         ("NOMAD_ALLOC_IP_", address.clone()),
-        ("NOMAD_ALLOC_ADDR_", host_port(address, inside)),
+        ("NOMAD_ALLOC_ADDR_", host_port(address, inner_port)),
     ] {
-        variables.insert(clean(&format!("{prefix}{}", port.label)), text);
+        variables.insert(sanitize_name(&format!("{prefix}{}", port.label)), text);
     }
 }
 
@@ -307,21 +312,21 @@ fn host_port(ip: &str, port: i64) -> String {
 
 /// The variables of a task-level `network` block. The task itself gets them like a group's; its siblings get them with
 /// the task's name and the host port, because they connect through the host.
-fn legacy_network(
+fn add_task_network_variables(
     variables: &mut BTreeMap<String, String>,
     is_own_task: bool,
     task: &str,
     network: &NetworkResource,
-    inside: &BTreeMap<String, i64>,
+    container_ports: &BTreeMap<String, i64>,
 ) {
     for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
         let (label, to) = if is_own_task {
-            (port.label.clone(), inside.get(&port.label).copied().unwrap_or(port.to))
+            (port.label.clone(), container_ports.get(&port.label).copied().unwrap_or(port.to))
         } else {
             (format!("{task}_{}", port.label), 0)
         };
         let host_ip = network.ip.as_str().into();
-        port_variables(variables, &PortMapping { host_ip, label: label.into(), to, value: port.value });
+        add_port_variables(variables, &PortMapping { host_ip, label: label.into(), to, value: port.value });
     }
 }
 
@@ -335,7 +340,7 @@ pub fn port_map(config: &Value) -> BTreeMap<String, i64> {
 }
 
 /// The index in an allocation's name, `job.group[3]`.
-fn index_of(name: &str) -> &str {
+fn alloc_index(name: &str) -> &str {
     name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')).unwrap_or_default()
 }
 
@@ -344,14 +349,14 @@ pub fn core_list(cores: &[u16]) -> String {
     let mut sorted = cores.to_vec();
     sorted.sort_unstable();
     sorted.dedup();
-    let mut parts: Vec<(u16, u16)> = Vec::new();
+    let mut ranges: Vec<(u16, u16)> = Vec::new();
     for core in sorted {
-        match parts.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if *last + 1 == core => *last = core,
-            _ => parts.push((core, core)),
+            _ => ranges.push((core, core)),
         }
     }
-    let texts = parts.iter().map(|(first, last)| match first == last {
+    let texts = ranges.iter().map(|(first, last)| match first == last {
         true => first.to_string(),
         false => format!("{first}-{last}"),
     });
@@ -360,9 +365,10 @@ pub fn core_list(cores: &[u16]) -> String {
 
 /// Makes a variable name valid for shells. Only names with the prefixes that hold the job's labels and keys are
 /// changed.
-pub fn clean(name: &str) -> String {
-    const CLEANED: [&str; 5] = ["NOMAD_ADDR_", "NOMAD_IP_", "NOMAD_PORT_", "NOMAD_HOST_PORT_", "NOMAD_META_"];
-    if !CLEANED.iter().any(|prefix| name.starts_with(prefix)) {
+pub fn sanitize_name(name: &str) -> String {
+    const SANITIZED_PREFIXES: [&str; 5] =
+        ["NOMAD_ADDR_", "NOMAD_IP_", "NOMAD_PORT_", "NOMAD_HOST_PORT_", "NOMAD_META_"];
+    if !SANITIZED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
         return name.to_owned();
     }
     let mut out = String::with_capacity(name.len());
@@ -403,11 +409,11 @@ mod tests {
         let mut task = Task { name: "t".into(), ..Task::default() };
         task.meta.insert("some-key".to_owned(), "v".to_owned());
         let mut resources = AllocatedResources::default();
-        let mut own = AllocatedTaskResources::default();
-        own.cpu.cpu_shares = 100;
-        own.cpu.reserved_cores = vec![2, 0, 1, 7];
-        own.memory.memory_mb = 64;
-        resources.tasks.insert("t".into(), own);
+        let mut task_resources = AllocatedTaskResources::default();
+        task_resources.cpu.cpu_shares = 100;
+        task_resources.cpu.reserved_cores = vec![2, 0, 1, 7];
+        task_resources.memory.memory_mb = 64;
+        resources.tasks.insert("t".into(), task_resources);
         resources.shared.ports.push(PortMapping {
             host_ip: "10.0.0.1".into(),
             label: "http-x".into(),
@@ -424,7 +430,7 @@ mod tests {
         change(&mut task, &mut allocation);
         group.tasks.push(task.clone());
         let host = [("PATH".to_owned(), "/bin".to_owned()), ("NOMAD_DC".to_owned(), "fake".to_owned())].into();
-        Environment::build(&Source {
+        Environment::build(&EnvironmentInputs {
             node: &node,
             region: "global",
             job: &job,
@@ -523,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_reach_a_task_with_ports_of_its_own_through_the_host() {
+    fn sibling_tasks_get_the_host_port_of_a_task_network() {
         let environment = environment(|_, allocation| {
             let port = nomadd_model::Port { label: "db".to_owned(), value: 23_000, to: 3306, ..Default::default() };
             let network =
@@ -567,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_in_a_drivers_configuration_become_plain() {
+    fn escapes_in_driver_config_are_unescaped() {
         let environment = environment(|_, _| {});
         let config = serde_json::json!({
             "args": ["$${NOMAD_DC} ${NOMAD_DC}", "$$${x} %%{y} %{z} ${nope}", 5],
@@ -582,14 +588,14 @@ mod tests {
     }
 
     #[test]
-    fn only_some_names_are_cleaned() {
-        for (name, cleaned) in [
+    fn only_names_with_certain_prefixes_are_sanitized() {
+        for (name, sanitized) in [
             ("NOMAD_META_a-b.c", "NOMAD_META_a_b.c"),
             ("NOMAD_PORT_ü", "NOMAD_PORT___"),
             ("NOMAD_HOST_IP_a-b", "NOMAD_HOST_IP_a-b"),
             ("MY-NAME", "MY-NAME"),
         ] {
-            assert_eq!(clean(name), cleaned);
+            assert_eq!(sanitize_name(name), sanitized);
         }
     }
 }

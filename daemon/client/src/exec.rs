@@ -3,11 +3,11 @@
 use nomadd_model::AllocationId;
 use nomadd_supervisor::ExecError as StartError;
 
-use crate::allocation::assignment::task_of;
+use crate::allocation::assignment::find_task;
 use crate::allocation::task_env;
 use crate::client::Client;
 
-pub use nomadd_supervisor::exec::{ExecControl, ExecExit, ExecSession, Input, Output, TerminalSize};
+pub use nomadd_supervisor::exec::{ExecControl, ExecExit, ExecInput, ExecOutput, ExecSession, TerminalSize};
 
 /// Why a command cannot be run in a task.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ impl Client {
     /// The command of a task's action in the allocation's version of the job, for [`Self::exec`].
     pub fn action(&self, id: AllocationId, task: &str, name: &str) -> Result<Vec<String>, ExecError> {
         let assigned = self.allocation(id).ok_or(ExecError::UnknownAllocation(id))?;
-        let definition = task_of(&assigned, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
+        let definition = find_task(&assigned, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
         let action = definition.actions.iter().find(|action| action.name == name);
         let action =
             action.ok_or_else(|| ExecError::UnknownAction { action: name.to_owned(), task: task.to_owned() })?;
@@ -56,7 +56,7 @@ impl Client {
         argv: Vec<String>,
         terminal: Option<TerminalSize>,
     ) -> Result<ExecSession, ExecError> {
-        let shared = self.0.shared(id).map_err(|_| ExecError::UnknownAllocation(id))?;
+        let shared = self.0.shared_alloc(id).map_err(|_| ExecError::UnknownAllocation(id))?;
         shared.wait_for_adoption().await;
         let handle = {
             let view = shared.lock();

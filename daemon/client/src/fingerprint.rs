@@ -24,24 +24,24 @@ use nomadd_model::{FEATURES_ATTRIBUTE, Feature, MAX_KILL_TIMEOUT_ATTRIBUTE, Node
 
 use crate::config::{ClientConfig, DEFAULT_MAX_KILL_TIMEOUT};
 
-pub use cloud::follow as cloud;
-pub(crate) use cpu::parse_list;
-pub(crate) use integrations::follow as integrations;
-pub use network::{Interface, fingerprint_again, follow};
-pub use plugins::follow as plugins;
+pub use cloud::fingerprint as cloud;
+pub(crate) use cpu::parse_core_list;
+pub(crate) use integrations::fingerprint as integrations;
+pub use network::{Interface, current_addresses, watch_addresses};
+pub use plugins::fingerprint as plugins;
 pub use supervision::fingerprint as supervision;
-pub use volumes::{PendingVolume, Volumes, fingerprint as volumes};
+pub use volumes::{PendingVolume, ProbedVolumes, fingerprint as volumes};
 
 /// Why the host cannot be fingerprinted as configured.
 #[derive(Debug, thiserror::Error)]
 pub enum FingerprintError {
     /// The configured interface does not exist.
-    #[error("network_interface {name:?} does not exist on this host or has no address (available: {})", known.join(", "))]
+    #[error("network_interface {name:?} does not exist on this host or has no address (available: {})", available.join(", "))]
     NoInterface {
         /// The configured name.
         name: String,
         /// The interfaces that exist.
-        known: Vec<String>,
+        available: Vec<String>,
     },
     /// A list of cores is invalid.
     #[error("{key} = {value:?} is not a list of this host's cores, such as 0-2,7")]
@@ -54,7 +54,12 @@ pub enum FingerprintError {
 }
 
 /// Fingerprints the node for its first registration. Host volumes are probed separately, because that can be slow.
-pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) -> Result<Node, FingerprintError> {
+pub fn fingerprint_node(
+    config: &ClientConfig,
+    drivers: &Registry,
+    id: NodeId,
+    now: Time,
+) -> Result<Node, FingerprintError> {
     let mut node = Node {
         id,
         datacenter: config.datacenter.as_str().into(),
@@ -68,22 +73,22 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
         ..Node::default()
     };
     node.meta = config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect();
-    set(&mut node, FEATURES_ATTRIBUTE, Feature::advertised());
-    set(&mut node, "nomad.service_discovery", true);
+    set_attribute(&mut node, FEATURES_ATTRIBUTE, Feature::advertised());
+    set_attribute(&mut node, "nomad.service_discovery", true);
     if config.max_kill_timeout != DEFAULT_MAX_KILL_TIMEOUT {
-        set(&mut node, MAX_KILL_TIMEOUT_ATTRIBUTE, config.max_kill_timeout);
+        set_attribute(&mut node, MAX_KILL_TIMEOUT_ATTRIBUTE, config.max_kill_timeout);
     }
     for (name, value) in &config.attributes {
-        set(&mut node, name, value);
+        set_attribute(&mut node, name, value);
     }
     if !config.http_address.is_empty() {
-        set(&mut node, "unique.advertise.address", &config.http_address);
+        set_attribute(&mut node, "unique.advertise.address", &config.http_address);
     }
     host::fingerprint(&mut node, config);
     // The built-in catalog stands in for Consul, whose attributes job files read.
     let name = node.name.clone();
-    set(&mut node, "consul.datacenter", &config.datacenter);
-    set(&mut node, "unique.consul.name", name);
+    set_attribute(&mut node, "consul.datacenter", &config.datacenter);
+    set_attribute(&mut node, "unique.consul.name", name);
     cpu::fingerprint(&mut node, config)?;
     memory::fingerprint(&mut node, config);
     storage::fingerprint(&mut node, config);
@@ -95,7 +100,7 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
 }
 
 /// Sets an attribute, unless the value is empty.
-fn set(node: &mut Node, name: &str, value: impl ToString) {
+fn set_attribute(node: &mut Node, name: &str, value: impl ToString) {
     let value = value.to_string();
     if !value.is_empty() {
         node.attributes.insert(Text::from(name), Text::from(value));
@@ -103,8 +108,8 @@ fn set(node: &mut Node, name: &str, value: impl ToString) {
 }
 
 /// The trimmed text of a small kernel file, or "" if it cannot be read.
-fn read(path: &str) -> String {
-    std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
+fn read_trimmed(path: &str) -> String {
+    std::fs::read_to_string(path).map(|error_message| error_message.trim().to_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -116,11 +121,11 @@ mod tests {
 
     fn fingerprint(config: &ClientConfig) -> Result<Node, FingerprintError> {
         let drivers = Registry::new(&DriverConfig::default()).unwrap();
-        node(config, &drivers, NodeId::from_random([1; 16]), Time(5))
+        fingerprint_node(config, &drivers, NodeId::from_random([1; 16]), Time(5))
     }
 
     #[test]
-    fn this_host_is_known_with_nomads_attribute_names() {
+    fn host_is_fingerprinted_with_nomad_attribute_names() {
         let config = ClientConfig::dev(std::env::temp_dir());
         let node = fingerprint(&config).unwrap();
         for name in [
@@ -176,17 +181,17 @@ mod tests {
     }
 
     #[test]
-    fn a_core_that_does_not_exist_is_named() {
-        let text = |change: fn(&mut ClientConfig)| {
+    fn error_names_a_nonexistent_core() {
+        let error_message = |change: fn(&mut ClientConfig)| {
             let mut config = ClientConfig::dev(std::env::temp_dir());
             change(&mut config);
             fingerprint(&config).unwrap_err().to_string()
         };
-        assert!(text(|config| config.reserved.cores = "9999".to_owned()).contains("\"9999\""));
+        assert!(error_message(|config| config.reserved.cores = "9999".to_owned()).contains("\"9999\""));
     }
 
     #[test]
-    fn a_node_whose_network_interface_is_missing_starts_without_a_default_network() {
+    fn missing_network_interface_yields_no_default_network() {
         let mut config = ClientConfig::dev(std::env::temp_dir());
         config.network_interface = Some("nope0".to_owned());
         let node = fingerprint(&config).unwrap();

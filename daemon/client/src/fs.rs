@@ -26,7 +26,7 @@ pub use logs::LogStream;
 pub use nomadd_supervisor::logs::Stream;
 
 /// The size of one read, and the maximum size of a frame.
-pub const CHUNK: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// How long a replacement on another node may take to request the files.
 const MIGRATION_GRACE: Duration = Duration::from_secs(15);
@@ -41,7 +41,7 @@ pub enum FsError {
     UnknownAllocation(AllocationId),
     /// The allocation never started, and this predecessor on another node has the files.
     #[error("the files are still with allocation \"{0}\"")]
-    LeftWith(AllocationId),
+    HeldByPredecessor(AllocationId),
     /// The allocation has no such task.
     #[error("unknown task name {0:?}")]
     UnknownTask(String),
@@ -49,10 +49,10 @@ pub enum FsError {
     #[error("task {0:?} not started yet. No logs available")]
     NotStarted(String),
     /// The path does not exist.
-    #[error("{what} {}: no such file or directory", path.display())]
+    #[error("{operation} {}: no such file or directory", path.display())]
     NotFound {
         /// `open` or `stat`.
-        what: &'static str,
+        operation: &'static str,
         /// The file.
         path: PathBuf,
     },
@@ -64,7 +64,7 @@ pub enum FsError {
     Secret(String),
     /// A file was expected, but this is a directory.
     #[error("file {0:?} is a directory")]
-    Directory(String),
+    IsDirectory(String),
     /// A directory was expected.
     #[error("file {0:?} is not a directory")]
     NotDirectory(String),
@@ -78,17 +78,17 @@ pub enum FsError {
     },
     /// The offset is beyond the end of the file.
     #[error("offset {offset} is not in file {path:?}")]
-    Offset {
+    InvalidOffset {
         /// The file.
         path: String,
         /// The requested offset.
         offset: i64,
     },
     /// A system call failed.
-    #[error("{what} {}: {source}", path.display())]
+    #[error("{operation} {}: {source}", path.display())]
     System {
         /// `open`, `stat`, `read`.
-        what: &'static str,
+        operation: &'static str,
         /// The file.
         path: PathBuf,
         /// The I/O error.
@@ -117,14 +117,14 @@ impl FsError {
     /// The kind of the failure.
     pub fn kind(&self) -> FsErrorKind {
         match self {
-            Self::UnknownAllocation(_) | Self::LeftWith(_) | Self::NotStarted(_) | Self::NotFound { .. } => {
+            Self::UnknownAllocation(_) | Self::HeldByPredecessor(_) | Self::NotStarted(_) | Self::NotFound { .. } => {
                 FsErrorKind::NotFound
             }
             Self::UnknownTask(_)
-            | Self::Directory(_)
+            | Self::IsDirectory(_)
             | Self::NotDirectory(_)
             | Self::NotRegular { .. }
-            | Self::Offset { .. } => FsErrorKind::BadRequest,
+            | Self::InvalidOffset { .. } => FsErrorKind::BadRequest,
             Self::Escapes(_) | Self::Secret(_) => FsErrorKind::Forbidden,
             Self::System { .. } | Self::ShuttingDown => FsErrorKind::Internal,
         }
@@ -133,7 +133,7 @@ impl FsError {
 
 /// Where an offset counts from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Origin {
+pub enum OffsetOrigin {
     /// From the beginning.
     #[default]
     Start,
@@ -143,12 +143,12 @@ pub enum Origin {
 
 /// Whether a reader waits for more data at the end of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Follow {
+pub enum FollowMode {
     /// It stops at the end.
     #[default]
-    No,
+    StopAtEnd,
     /// It waits for more data.
-    Yes,
+    WaitForData,
 }
 
 /// The files of one allocation.
@@ -161,7 +161,7 @@ pub struct AllocationFiles {
 impl Client {
     /// The files of an allocation, which may be terminal.
     pub fn files(&self, id: AllocationId) -> Result<AllocationFiles, FsError> {
-        let shared = self.0.shared(id).map_err(|_| FsError::UnknownAllocation(id))?;
+        let shared = self.0.shared_alloc(id).map_err(|_| FsError::UnknownAllocation(id))?;
         Ok(AllocationFiles { shared, pool: self.0.context.read_pool.clone() })
     }
 
@@ -169,14 +169,20 @@ impl Client {
     /// task runs, because a failed allocation can have tasks that still write.
     pub async fn snapshot(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
         let files = self.files(id)?;
-        let chain = client::predecessors(&self.0.lock(), id);
+        let chain = client::predecessors(&self.0.lock_allocations(), id);
         files.shared.runner.closed().await;
         // If it never started, its predecessor has the files.
         let previous_id = chain.last().map(|(alloc, _)| alloc.lock().assigned.allocation.previous_allocation);
         let remote_id = previous_id.filter(|previous_id| previous_id.is_some());
-        let owner = chain.into_iter().find(|(alloc, _)| alloc.lock().has_directories);
-        let (owner, hold) = owner.ok_or_else(|| remote_id.map_or(FsError::UnknownAllocation(id), FsError::LeftWith))?;
-        Ok(disk_migration::serve(&self.0.context, owner.directory.root().to_owned(), files.tasks(), hold))
+        let source_alloc = chain.into_iter().find(|(alloc, _)| alloc.lock().has_directories);
+        let (source_alloc, hold) =
+            source_alloc.ok_or_else(|| remote_id.map_or(FsError::UnknownAllocation(id), FsError::HeldByPredecessor))?;
+        Ok(disk_migration::stream_archive(
+            &self.0.context,
+            source_alloc.directory.root().to_owned(),
+            files.task_names(),
+            hold,
+        ))
     }
 }
 
@@ -185,27 +191,28 @@ impl Client {
     pub async fn wait_for_migrations(&self) {
         let is_released = |shared: &Arc<SharedAlloc>| {
             let now = self.0.context.runtime.clock.now();
-            !shared.is_held() && !shared.lock().left_disk_recently(|disk| disk.migrate, MIGRATION_GRACE, now)
+            !shared.has_file_holds()
+                && !shared.lock().has_recently_retained_disk(|disk| disk.migrate, MIGRATION_GRACE, now)
         };
-        while !self.0.lock().values().all(is_released) {
+        while !self.0.lock_allocations().values().all(is_released) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl AllocationFiles {
-    fn tasks(&self) -> Vec<String> {
+    fn task_names(&self) -> Vec<String> {
         let view = self.shared.lock();
         let group = view.group();
         group.map(|(_, group)| group.tasks.iter().map(|task| task.name.to_string()).collect()).unwrap_or_default()
     }
-    fn root(&self) -> confined::Root {
-        confined::Root::new(self.shared.directory.root(), self.tasks())
+    fn root(&self) -> confined::ConfinedRoot {
+        confined::ConfinedRoot::new(self.shared.directory.root(), self.task_names())
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&confined::Root) -> Result<T, FsError> + Send + 'static,
+        work: impl FnOnce(&confined::ConfinedRoot) -> Result<T, FsError> + Send + 'static,
     ) -> Result<T, FsError> {
         let root = self.root();
         self.pool.run(move || work(&root)).await.map_err(|_| FsError::ShuttingDown)?
@@ -214,22 +221,22 @@ impl AllocationFiles {
     /// The entries of a directory, sorted by name.
     pub async fn list(&self, path: &str) -> Result<Vec<AllocFileInfo>, FsError> {
         let path = path.to_owned();
-        self.blocking(move |root| root.list(&path)).await
+        self.run_blocking(move |root| root.list(&path)).await
     }
 
     /// The metadata of a file.
     pub async fn stat(&self, path: &str) -> Result<AllocFileInfo, FsError> {
         let path = path.to_owned();
-        self.blocking(move |root| root.stat(&path)).await
+        self.run_blocking(move |root| root.stat(&path)).await
     }
 
     /// Reads a file in chunks from an offset, up to `limit` bytes or to its end.
     pub async fn read(&self, path: &str, offset: i64, limit: Option<u64>) -> Result<FileReader, FsError> {
         let name = path.to_owned();
         let Ok(offset) = u64::try_from(offset) else {
-            return Err(FsError::Offset { path: name, offset });
+            return Err(FsError::InvalidOffset { path: name, offset });
         };
-        let (file, path) = self.blocking(move |root| Ok((root.open(&name)?, root.display(&name)))).await?;
+        let (file, path) = self.run_blocking(move |root| Ok((root.open(&name)?, root.display_path(&name)))).await?;
         Ok(FileReader {
             file: Arc::new(file),
             path,
@@ -240,10 +247,16 @@ impl AllocationFiles {
     }
 
     /// Reads a file in frames from an offset, optionally following it.
-    pub async fn stream(&self, path: &str, origin: Origin, offset: i64, follow: Follow) -> Result<FileStream, FsError> {
+    pub async fn stream(
+        &self,
+        path: &str,
+        origin: OffsetOrigin,
+        offset: i64,
+        follow: FollowMode,
+    ) -> Result<FileStream, FsError> {
         let name = path.to_owned();
-        let opened = self.blocking(move |root| FileStream::open(root, &name, origin, offset)).await?;
-        Ok(opened.with(self.pool.clone(), follow))
+        let opened = self.run_blocking(move |root| FileStream::open(root, &name, origin, offset)).await?;
+        Ok(opened.with_pool_and_mode(self.pool.clone(), follow))
     }
 
     /// Reads a task's output across its rotated files, optionally following it until the task is dead.
@@ -251,9 +264,9 @@ impl AllocationFiles {
         &self,
         task: &str,
         stream: Stream,
-        origin: Origin,
+        origin: OffsetOrigin,
         offset: i64,
-        follow: Follow,
+        follow: FollowMode,
     ) -> Result<LogStream, FsError> {
         {
             let view = self.shared.lock();
@@ -292,7 +305,7 @@ pub struct FileReader {
 impl FileReader {
     /// The next chunk, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, FsError> {
-        let max_bytes = usize::try_from(self.remaining_bytes).unwrap_or(CHUNK).min(CHUNK);
+        let max_bytes = usize::try_from(self.remaining_bytes).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
         if max_bytes == 0 {
             return Ok(None);
         }
@@ -315,7 +328,7 @@ async fn read_at(
     let read = pool.run(move || {
         let mut bytes = vec![0; max_bytes];
         let count = rustix::io::retry_on_intr(|| rustix::io::pread(&*file, &mut bytes, offset))
-            .map_err(|error| FsError::System { what: "read", path, source: error.into() })?;
+            .map_err(|error| FsError::System { operation: "read", path, source: error.into() })?;
         bytes.truncate(count);
         Ok(bytes)
     });

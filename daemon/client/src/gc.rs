@@ -11,7 +11,7 @@ use nomadd_model::{AllocationId, ClientStatus, Duration, EphemeralDisk, Time};
 use nomadd_text::error_chain;
 
 use crate::allocation::runner;
-use crate::allocation::shared::{RequestError, SharedAlloc, View};
+use crate::allocation::shared::{AllocView, RequestError, SharedAlloc};
 use crate::client::{Client, Inner};
 use crate::config::GcConfig;
 use crate::context::Context;
@@ -29,16 +29,16 @@ const MAX_GRACE: std::time::Duration = std::time::Duration::from_secs(600);
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct NodeUsage {
     /// Percent of the disk in use.
-    pub disk: f64,
+    pub disk_percent: f64,
     /// Percent of the inodes in use.
-    pub inodes: f64,
+    pub inodes_percent: f64,
     /// The number of allocations, including terminal ones.
     pub allocations: usize,
 }
 
 /// Why allocations are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum GcReason {
     /// Disk space is low.
     Disk,
     /// Inodes are low.
@@ -48,33 +48,33 @@ pub enum Reason {
 }
 
 /// The reason to collect the oldest terminal allocation, if there is one.
-pub fn decide(config: &GcConfig, usage: NodeUsage) -> Option<Reason> {
-    if usage.disk >= config.disk_usage_threshold {
-        Some(Reason::Disk)
-    } else if usage.inodes >= config.inode_usage_threshold {
-        Some(Reason::Inodes)
+pub fn gc_reason(config: &GcConfig, usage: NodeUsage) -> Option<GcReason> {
+    if usage.disk_percent >= config.disk_usage_threshold {
+        Some(GcReason::Disk)
+    } else if usage.inodes_percent >= config.inode_usage_threshold {
+        Some(GcReason::Inodes)
     } else if usage.allocations > config.max_allocs {
-        Some(Reason::Count)
+        Some(GcReason::Count)
     } else {
         None
     }
 }
 
 /// Whether an allocation's files are kept for its replacement. The reschedule delay grows with each failure.
-fn is_needed_by_replacement(view: &View, now: Time) -> bool {
+fn is_needed_by_replacement(view: &AllocView, now: Time) -> bool {
     let policy = view.group().and_then(|(_, group)| group.reschedule_policy.as_ref());
     let policy = policy.filter(|_| view.client_state.client_status == ClientStatus::Failed);
-    let due = policy.map_or(Duration(0), |policy| policy.delay.max(policy.max_delay));
-    view.left_disk_recently(
+    let reschedule_delay = policy.map_or(Duration(0), |policy| policy.delay.max(policy.max_delay));
+    view.has_recently_retained_disk(
         EphemeralDisk::is_sticky_or_migrated,
-        Duration(REPLACEMENT_GRACE.0.saturating_add(due.0)),
+        Duration(REPLACEMENT_GRACE.0.saturating_add(reschedule_delay.0)),
         now,
     )
 }
 
 /// Like `is_needed_by_replacement`, before the servers know that the allocation is terminal. Until then no replacement
 /// can be placed, so there is no time limit.
-fn will_be_needed_by_replacement(view: &View) -> bool {
+fn will_be_needed_by_replacement(view: &AllocView) -> bool {
     view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_sticky_or_migrated())
 }
 
@@ -92,18 +92,19 @@ pub async fn gc_loop(inner: Arc<Inner>) {
 
 async fn collect(inner: &Arc<Inner>) {
     loop {
-        let allocations = inner.lock().len();
+        let allocations = inner.lock_allocations().len();
         let alloc_dir = inner.context.config.alloc_dir.clone();
-        let disk = inner.context.pool.run(move || stats::disk(&alloc_dir, "", "")).await.ok().flatten();
+        let disk = inner.context.pool.run(move || stats::disk_stats(&alloc_dir, "", "")).await.ok().flatten();
         let disk = disk.unwrap_or_default();
-        let usage = NodeUsage { disk: disk.used_percent, inodes: disk.inodes_used_percent, allocations };
-        let Some(reason) = decide(&inner.context.config.gc, usage) else { return };
-        let collectable = inner.collectable();
+        let usage =
+            NodeUsage { disk_percent: disk.used_percent, inodes_percent: disk.inodes_used_percent, allocations };
+        let Some(reason) = gc_reason(&inner.context.config.gc, usage) else { return };
+        let collectable = inner.collectable_allocations();
         if !collectable.is_empty() {
             tracing::info!(?reason, "garbage collecting terminal allocations");
-            let parallel = inner.context.config.gc.parallel.max(1);
+            let parallel = inner.context.config.gc.parallel_destroys.max(1);
             inner.remove_all(collectable.into_iter().take(parallel)).await;
-        } else if reason == Reason::Count || !inner.remove_oldest_files().await {
+        } else if reason == GcReason::Count || !inner.remove_oldest_files().await {
             tracing::debug!(?reason, "nothing to garbage collect: no allocation is terminal");
             return;
         }
@@ -144,14 +145,14 @@ async fn remove_orphans_and_images(inner: &Arc<Inner>) {
 /// Removes the directories of allocations whose state was lost in a power failure, or whose removal failed earlier.
 fn sweep_orphans(inner: &Inner) {
     let alloc_dir = &inner.context.config.alloc_dir;
-    for id in ids_in(alloc_dir) {
+    for id in allocation_ids_in(alloc_dir) {
         let directory = AllocationDirectory::new(alloc_dir, id);
         // A directory older than this node's state belongs to another program, such as a Nomad that used this data
         // directory.
-        let is_own = inner.context.store.is_older_than(directory.root());
+        let created_by_this_node = inner.context.store.is_older_than(directory.root());
         // An allocation that is assigned now waits for the lock, and then recreates its directory.
-        let known = inner.lock();
-        if is_own && !known.contains_key(&id) && !inner.context.store.has(id) {
+        let allocations = inner.lock_allocations();
+        if created_by_this_node && !allocations.contains_key(&id) && !inner.context.store.contains(id) {
             match directory.move_to_trash() {
                 Ok(()) => tracing::info!(%id, "removing an orphaned allocation directory"),
                 Err(error) => tracing::warn!(%id, %error, "cannot move an orphaned allocation directory"),
@@ -159,7 +160,7 @@ fn sweep_orphans(inner: &Inner) {
         }
     }
     let trash = alloc_dir.join(TRASH_DIR);
-    for id in ids_in(&trash) {
+    for id in allocation_ids_in(&trash) {
         if let Err(error) = AllocationDirectory::new(&trash, id).destroy() {
             tracing::warn!(%id, %error, "cannot remove an orphaned allocation directory");
         }
@@ -167,7 +168,7 @@ fn sweep_orphans(inner: &Inner) {
 }
 
 /// The allocations that have a directory. Blocking.
-fn ids_in(alloc_dir: &Path) -> Vec<AllocationId> {
+fn allocation_ids_in(alloc_dir: &Path) -> Vec<AllocationId> {
     let entries = std::fs::read_dir(alloc_dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
@@ -175,27 +176,27 @@ fn ids_in(alloc_dir: &Path) -> Vec<AllocationId> {
 impl Inner {
     /// The allocations that may be collected, oldest first. One that the servers do not know to be terminal is
     /// excluded, or they would run it again. So is one whose files are in use or needed by its replacement.
-    fn collectable(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
+    fn collectable_allocations(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
         let now = self.context.runtime.clock.now();
-        self.terminal(|shared| {
+        self.terminal_allocations(|shared| {
             !self.context.updates.has_pending(shared.id) && !is_needed_by_replacement(&shared.lock(), now)
         })
     }
 
     /// Terminal allocations that are not reported yet and whose files no replacement needs.
-    fn unreported(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
-        self.terminal(|shared| {
+    fn unreported_allocations(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
+        self.terminal_allocations(|shared| {
             let is_unreported = self.context.updates.has_pending(shared.id);
             is_unreported && !will_be_needed_by_replacement(&shared.lock()) && shared.directory.root().exists()
         })
     }
 
     /// The terminal allocations that match `predicate` and have no hold on their files, oldest first.
-    fn terminal(&self, wanted: impl Fn(&SharedAlloc) -> bool) -> Vec<(Time, Arc<SharedAlloc>)> {
-        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
-        let matching = all.into_iter().filter_map(|shared| {
+    fn terminal_allocations(&self, predicate: impl Fn(&SharedAlloc) -> bool) -> Vec<(Time, Arc<SharedAlloc>)> {
+        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
+        let matching = allocations.into_iter().filter_map(|shared| {
             let terminated_at = shared.lock().terminated_at?;
-            (!shared.is_held() && wanted(&shared)).then_some((terminated_at, shared))
+            (!shared.has_file_holds() && predicate(&shared)).then_some((terminated_at, shared))
         });
         let mut matching: Vec<_> = matching.collect();
         matching.sort_by_key(|(terminated_at, shared)| (*terminated_at, shared.id));
@@ -205,7 +206,7 @@ impl Inner {
     /// Removes the files of the oldest unreported allocation, and returns whether there was one. Its state stays, so
     /// that it is still reported and does not run again.
     async fn remove_oldest_files(&self) -> bool {
-        for (_, shared) in self.unreported() {
+        for (_, shared) in self.unreported_allocations() {
             if remove_files(&self.context, &shared).await {
                 return true;
             }
@@ -217,9 +218,9 @@ impl Inner {
     async fn remove_all(&self, allocs: impl Iterator<Item = (Time, Arc<SharedAlloc>)>) {
         let mut removals = Vec::new();
         for (_, shared) in allocs {
-            self.lock().remove(&shared.id);
+            self.lock_allocations().remove(&shared.id);
             let context = Arc::clone(&self.context);
-            let removal = async move { runner::remove(&context, &shared).await };
+            let removal = async move { runner::remove_allocation(&context, &shared).await };
             removals.push(self.context.runtime.tasks.spawn(nomadd_runtime::TaskKind::Background, removal));
         }
         for removal in removals {
@@ -232,17 +233,17 @@ impl Inner {
 impl Client {
     /// Removes all terminal allocations and unused images.
     pub async fn collect_garbage(&self) {
-        let parallel = self.0.context.config.gc.parallel.max(1);
+        let parallel = self.0.context.config.gc.parallel_destroys.max(1);
         loop {
-            let collectable_allocs = self.0.collectable();
+            let collectable_allocs = self.0.collectable_allocations();
             if collectable_allocs.is_empty() {
                 break;
             }
             self.0.remove_all(collectable_allocs.into_iter().take(parallel)).await;
         }
         while self.0.remove_oldest_files().await {}
-        let waits = self.0.lock().values().any(|shared| shared.lock().has_unstarted_task());
-        if waits {
+        let has_unstarted_task = self.0.lock_allocations().values().any(|shared| shared.lock().has_unstarted_task());
+        if has_unstarted_task {
             // The task may need one of the images, and could not pull it again on a full disk.
             tracing::info!("skipping image garbage collection: a task has not started yet");
             return;
@@ -253,16 +254,16 @@ impl Client {
     }
 
     /// Removes one terminal allocation.
-    pub async fn collect(&self, id: AllocationId) -> Result<(), RequestError> {
-        let shared = self.0.shared(id)?;
+    pub async fn collect_allocation(&self, id: AllocationId) -> Result<(), RequestError> {
+        let shared = self.0.shared_alloc(id)?;
         let Some(terminated_at) = shared.lock().terminated_at else { return Err(RequestError::StillRunning(id)) };
         if !self.0.context.updates.has_pending(id) {
             self.0.remove_all(std::iter::once((terminated_at, shared))).await;
             return Ok(());
         }
-        let files_needed = shared.is_held() || will_be_needed_by_replacement(&shared.lock());
+        let files_needed = shared.has_file_holds() || will_be_needed_by_replacement(&shared.lock());
         if files_needed {
-            return Err(RequestError::NotReported(id));
+            return Err(RequestError::TerminalStateNotReported(id));
         }
         // Keep the state, or the servers would run it again.
         remove_files(&self.0.context, &shared).await;
@@ -278,35 +279,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_a_failed_allocation_stay_until_its_replacement_can_be_placed() {
+    fn failed_allocation_keeps_its_files_until_the_replacement_is_due() {
         let mut group = TaskGroup { name: "g".into(), ..TaskGroup::default() };
         group.ephemeral_disk.sticky = true;
         group.reschedule_policy =
             Some(ReschedulePolicy { max_delay: Duration::from_secs(3600), ..ReschedulePolicy::default() });
         let allocation = Allocation { task_group: "g".into(), ..Allocation::default() };
         let job = Job { task_groups: vec![group], ..Job::default() };
-        let mut view = View {
+        let mut view = AllocView {
             assigned: Arc::new(AssignedAllocation { allocation, job: Some(Arc::new(job)) }),
             client_state: AllocationUpdate { client_status: ClientStatus::Failed, ..AllocationUpdate::default() },
             running: SmallMap::new(),
             terminated_at: Some(Time(0)),
             has_directories: true,
         };
-        let stays = |view: &View| {
+        let retained = |view: &AllocView| {
             [599, 601, 4199, 4201].map(|age| is_needed_by_replacement(view, Time(0).plus(Duration::from_secs(age))))
         };
-        assert_eq!(stays(&view), [true, true, true, false]);
+        assert_eq!(retained(&view), [true, true, true, false]);
         view.client_state.client_status = ClientStatus::Complete;
-        assert_eq!(stays(&view), [true, false, false, false]);
+        assert_eq!(retained(&view), [true, false, false, false]);
     }
 
     #[test]
     fn allocations_are_collected_when_a_threshold_is_exceeded() {
         let config = GcConfig { max_allocs: 10, ..GcConfig::default() };
-        let full = |disk, inodes, allocations| decide(&config, NodeUsage { disk, inodes, allocations });
-        assert_eq!(full(10.0, 10.0, 10), None);
-        assert_eq!(full(80.0, 10.0, 1), Some(Reason::Disk));
-        assert_eq!(full(10.0, 70.0, 1), Some(Reason::Inodes));
-        assert_eq!(full(10.0, 10.0, 11), Some(Reason::Count));
+        let reason_for = |disk_percent, inodes_percent, allocations| {
+            gc_reason(&config, NodeUsage { disk_percent, inodes_percent, allocations })
+        };
+        assert_eq!(reason_for(10.0, 10.0, 10), None);
+        assert_eq!(reason_for(80.0, 10.0, 1), Some(GcReason::Disk));
+        assert_eq!(reason_for(10.0, 70.0, 1), Some(GcReason::Inodes));
+        assert_eq!(reason_for(10.0, 10.0, 11), Some(GcReason::Count));
     }
 }

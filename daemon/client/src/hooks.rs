@@ -2,7 +2,7 @@
 //!
 //! A hook is one file and one line in the ordered list of its kind. It acts through a handle (`handle`), and is built
 //! only for the jobs that use it. A hook is cancelled by dropping its future, so it must leave nothing half done that
-//! its next call cannot finish. Work that outlives a call belongs in a [`Background`], which is cancelled when it is
+//! its next call cannot finish. Work that outlives a call belongs in a [`BackgroundTask`], which is cancelled when it is
 //! dropped.
 
 pub mod alloc;
@@ -12,8 +12,8 @@ mod retry;
 pub mod task;
 mod task_files;
 
-pub use alloc::{AllocEnd, AllocHook, AllocOrigin};
-pub use handle::{AllocHandle, Background, MountedVolume, RestartKind, ScriptError, ScriptOutput, TaskHandle};
+pub use alloc::{AllocHook, AllocOrigin, PostrunReason};
+pub use handle::{AllocHandle, BackgroundTask, MountedVolume, RestartKind, ScriptError, ScriptOutput, TaskHandle};
 pub use task::{TaskHook, TaskOrigin, TaskStart};
 
 pub use crate::allocation::task::StartFailure;

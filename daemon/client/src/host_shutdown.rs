@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nomadd_rpc::Connection;
 
-use crate::allocation::shared::{Message, SharedAlloc};
+use crate::allocation::shared::{RunnerMessage, SharedAlloc};
 use crate::client::Client;
 use crate::sync;
 
@@ -25,38 +25,38 @@ const HOST_SHUTDOWN_EVENT: &str = "Host shuts down";
 impl Client {
     /// Stops all tasks by their jobs' rules, including poststop tasks, and reports the allocations as pending. Resolves
     /// when every task that can exit has done so, and the servers have the updates or are unreachable.
-    pub async fn stop_with_host(&self, connection: &dyn Connection) {
+    pub async fn suspend_for_host_shutdown(&self, connection: &dyn Connection) {
         let inner = &self.0;
         inner.host_shutdown.store(true, Ordering::Release);
         // The next heartbeat stops further placements on this node.
         inner.heartbeat_now.notify_one();
         sync::report_event(inner, connection, HOST_SHUTDOWN_EVENT).await;
-        for wave in inner.shutdown_waves() {
-            suspend_all(&wave).await;
+        for phase in inner.shutdown_phases() {
+            suspend_all(&phase).await;
         }
-        let reported = async {
-            while inner.context.updates.waiting() > 0 {
+        let all_reported = async {
+            while inner.context.updates.queued() > 0 {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(REPORT_TIMEOUT, reported).await.is_err() {
+        if tokio::time::timeout(REPORT_TIMEOUT, all_reported).await.is_err() {
             tracing::warn!("the final task states were not reported to the servers; they are reported after the boot");
         }
     }
 
     /// The number of allocations that are not terminal.
-    pub fn running(&self) -> usize {
-        self.0.lock().values().filter(|shared| !shared.runner.is_closed()).count()
+    pub fn running_allocation_count(&self) -> usize {
+        self.0.lock_allocations().values().filter(|shared| !shared.runner.is_closed()).count()
     }
 }
 
 /// Stops allocations until the next boot, and waits for those that can exit.
-async fn suspend_all(all: &[Arc<SharedAlloc>]) {
-    for shared in all {
+async fn suspend_all(allocations: &[Arc<SharedAlloc>]) {
+    for shared in allocations {
         // A terminal allocation has no runner.
-        drop(shared.runner.send(Message::HostShutdown).await);
+        drop(shared.runner.send(RunnerMessage::HostShutdown).await);
     }
-    for shared in all {
+    for shared in allocations {
         while tokio::time::timeout(HANG_CHECK_INTERVAL, shared.runner.closed()).await.is_err() {
             if shared.lock().is_stuck() {
                 tracing::warn!(id = %shared.id, "processes of an allocation are blocked in the kernel; continuing the shutdown without them");

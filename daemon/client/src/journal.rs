@@ -1,7 +1,7 @@
 //! Reads a job's task output from the host's journal, for `http`. The supervisor implements both the reading and the
 //! writing.
 
-pub use nomadd_supervisor::journal::{End, JournalError, Lines, Query};
+pub use nomadd_supervisor::journal::{FollowMode, JournalError, Lines, Query};
 
 use crate::client::Client;
 
@@ -9,8 +9,8 @@ impl Client {
     /// The lines of a job's tasks that ran on this node, whether its allocations are still known or not.
     pub fn journal(&self, query: Query) -> Result<Lines, JournalError> {
         match self.0.context.config.journal {
-            nomadd_supervisor::Journal::Copied => Lines::open(query),
-            nomadd_supervisor::Journal::FilesOnly => Err(JournalError::Off),
+            nomadd_supervisor::JournalMode::FilesAndJournal => Lines::open(query),
+            nomadd_supervisor::JournalMode::FilesOnly => Err(JournalError::Disabled),
         }
     }
 }

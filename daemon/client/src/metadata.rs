@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::config::ClientConfig;
 use crate::node::NodeHandle;
-pub use crate::store::Changes;
+pub use crate::store::MetadataChanges;
 use crate::store::{Store, StoreError};
 
 /// The size limit of all dynamic keys and values.
@@ -21,13 +21,13 @@ const MAX_BYTES: usize = 65_536;
 pub enum MetadataError {
     /// The request has no changes.
     #[error("missing required Meta object")]
-    Nothing,
+    NoChanges,
     /// A key is empty.
     #[error("metadata keys must not be empty")]
     EmptyKey,
     /// A key is not a valid identifier, so no constraint could refer to it.
     #[error("{0:?} is invalid; metadata keys must be valid dotted hcl identifiers")]
-    Key(String),
+    InvalidKey(String),
     /// The size limit is exceeded.
     #[error("the dynamic node metadata would be {0} bytes; {MAX_BYTES} are allowed")]
     LimitExceeded(usize),
@@ -36,13 +36,13 @@ pub enum MetadataError {
     Store(#[from] StoreError),
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
-    Stopping,
+    ShuttingDown,
 }
 
 impl MetadataError {
     /// Whether the request is at fault, not this node.
     pub const fn is_bad_request(&self) -> bool {
-        matches!(self, Self::Nothing | Self::EmptyKey | Self::Key(_) | Self::LimitExceeded(_))
+        matches!(self, Self::NoChanges | Self::EmptyKey | Self::InvalidKey(_) | Self::LimitExceeded(_))
     }
 }
 
@@ -50,24 +50,24 @@ impl MetadataError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// The effective metadata.
-    pub all: BTreeMap<Text, Text>,
+    pub effective: BTreeMap<Text, Text>,
     /// The dynamic changes.
-    pub dynamic: Changes,
+    pub dynamic: MetadataChanges,
     /// The static metadata from the configuration.
-    pub fixed: BTreeMap<Text, Text>,
+    pub configured_meta: BTreeMap<Text, Text>,
 }
 
 /// The dynamic metadata, and the trigger for registering the node again.
 #[derive(Debug)]
 pub struct DynamicMetadata {
-    changes: Mutex<Changes>,
-    changed: watch::Sender<u64>,
+    changes: Mutex<MetadataChanges>,
+    registration_requests: watch::Sender<u64>,
 }
 
 impl DynamicMetadata {
     /// Loads the persisted changes.
     pub fn restore(store: &Store) -> Result<Self, StoreError> {
-        Ok(Self { changes: Mutex::new(store.metadata()?), changed: watch::Sender::new(0) })
+        Ok(Self { changes: Mutex::new(store.metadata()?), registration_requests: watch::Sender::new(0) })
     }
 
     /// Applies the changes on top of the node's static metadata.
@@ -78,22 +78,22 @@ impl DynamicMetadata {
 
     /// Makes the node register again, because its fingerprint has changed.
     pub fn request_registration(&self) {
-        self.changed.send_modify(|count| *count += 1);
+        self.registration_requests.send_modify(|count| *count += 1);
     }
 
     /// The counter that makes the node register again when it is incremented.
-    pub fn registration_due(&self) -> watch::Sender<u64> {
-        self.changed.clone()
+    pub fn registration_trigger(&self) -> watch::Sender<u64> {
+        self.registration_requests.clone()
     }
 
     /// Notifies whenever the node must register again.
-    pub fn changed(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+    pub fn registration_requests(&self) -> watch::Receiver<u64> {
+        self.registration_requests.subscribe()
     }
 
     /// The static, dynamic and effective metadata.
     pub fn read(&self, config: &ClientConfig) -> Metadata {
-        view(config, &self.changes.lock().unwrap_or_else(PoisonError::into_inner))
+        build_metadata(config, &self.changes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Sets keys, or unsets them with `None`. Blocks until the change is persisted.
@@ -102,34 +102,34 @@ impl DynamicMetadata {
         config: &ClientConfig,
         store: &Store,
         node: &NodeHandle,
-        requested: Changes,
+        requested: MetadataChanges,
     ) -> Result<Metadata, MetadataError> {
-        check(&requested)?;
+        validate(&requested)?;
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = merged(&changes, requested, &fixed(config));
+        let next = merge_changes(&changes, requested, &configured_meta(config));
         let size = next.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len())).sum();
         if size > MAX_BYTES {
             return Err(MetadataError::LimitExceeded(size));
         }
         store.put_metadata(&next)?;
         *changes = next;
-        let view = view(config, &changes);
-        node.change(|node| node.meta.clone_from(&view.all));
+        let metadata = build_metadata(config, &changes);
+        node.change(|node| node.meta.clone_from(&metadata.effective));
         self.request_registration();
-        Ok(view)
+        Ok(metadata)
     }
 }
 
-fn view(config: &ClientConfig, changes: &Changes) -> Metadata {
-    let fixed = fixed(config);
-    Metadata { all: overlay(fixed.clone(), changes), dynamic: changes.clone(), fixed }
+fn build_metadata(config: &ClientConfig, changes: &MetadataChanges) -> Metadata {
+    let configured = configured_meta(config);
+    Metadata { effective: overlay(configured.clone(), changes), dynamic: changes.clone(), configured_meta: configured }
 }
 
-fn fixed(config: &ClientConfig) -> BTreeMap<Text, Text> {
+fn configured_meta(config: &ClientConfig) -> BTreeMap<Text, Text> {
     config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect()
 }
 
-fn overlay(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text, Text> {
+fn overlay(mut meta: BTreeMap<Text, Text>, changes: &MetadataChanges) -> BTreeMap<Text, Text> {
     for (key, value) in changes {
         match value {
             Some(value) => meta.insert(key.clone(), value.clone()),
@@ -140,33 +140,37 @@ fn overlay(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text, 
 }
 
 /// Merges new changes into the existing ones. Unsetting a key that is only dynamic removes its entry.
-fn merged(changes: &Changes, requested: Changes, fixed: &BTreeMap<Text, Text>) -> Changes {
+fn merge_changes(
+    changes: &MetadataChanges,
+    requested: MetadataChanges,
+    configured: &BTreeMap<Text, Text>,
+) -> MetadataChanges {
     let mut next = changes.clone();
     next.extend(requested);
-    next.retain(|key, value| value.is_some() || fixed.contains_key(key));
+    next.retain(|key, value| value.is_some() || configured.contains_key(key));
     next
 }
 
-fn check(requested: &Changes) -> Result<(), MetadataError> {
+fn validate(requested: &MetadataChanges) -> Result<(), MetadataError> {
     if requested.is_empty() {
-        return Err(MetadataError::Nothing);
+        return Err(MetadataError::NoChanges);
     }
     for key in requested.keys() {
         if key.is_empty() {
             return Err(MetadataError::EmptyKey);
         }
         if !key.split('.').all(is_identifier) {
-            return Err(MetadataError::Key(key.to_string()));
+            return Err(MetadataError::InvalidKey(key.to_string()));
         }
     }
     Ok(())
 }
 
 /// Whether a segment of a key is an HCL identifier.
-fn is_identifier(word: &str) -> bool {
-    let mut letters = word.chars();
-    letters.next().is_some_and(|first| first.is_alphabetic() || first == '_')
-        && letters.all(|letter| letter.is_alphanumeric() || matches!(letter, '_' | '-'))
+fn is_identifier(segment: &str) -> bool {
+    let mut chars = segment.chars();
+    chars.next().is_some_and(|first| first.is_alphabetic() || first == '_')
+        && chars.all(|character| character.is_alphanumeric() || matches!(character, '_' | '-'))
 }
 
 #[cfg(test)]
@@ -177,32 +181,39 @@ mod tests {
         pairs.iter().map(|(key, value)| (Text::from(*key), Text::from(*value))).collect()
     }
 
-    fn changes(pairs: &[(&str, Option<&str>)]) -> Changes {
+    fn changes(pairs: &[(&str, Option<&str>)]) -> MetadataChanges {
         pairs.iter().map(|(key, value)| (Text::from(*key), value.map(Text::from))).collect()
     }
 
     #[test]
     fn changes_override_the_configuration_and_can_be_unset() {
-        let fixed = meta(&[("rack", "r1"), ("zone", "a")]);
-        let first = merged(&Changes::new(), changes(&[("rack", Some("r9")), ("tier", Some("gold"))]), &fixed);
-        assert_eq!(overlay(fixed.clone(), &first), meta(&[("rack", "r9"), ("tier", "gold"), ("zone", "a")]));
-        let second = merged(&first, changes(&[("rack", None), ("tier", None)]), &fixed);
+        let configured = meta(&[("rack", "r1"), ("zone", "a")]);
+        let first = merge_changes(
+            &MetadataChanges::new(),
+            changes(&[("rack", Some("r9")), ("tier", Some("gold"))]),
+            &configured,
+        );
+        assert_eq!(overlay(configured.clone(), &first), meta(&[("rack", "r9"), ("tier", "gold"), ("zone", "a")]));
+        let second = merge_changes(&first, changes(&[("rack", None), ("tier", None)]), &configured);
         assert_eq!(second, changes(&[("rack", None)]), "unsetting a dynamic-only key removes its entry");
-        assert_eq!(overlay(fixed.clone(), &second), meta(&[("zone", "a")]));
-        let third = merged(&second, changes(&[("rack", Some("r1"))]), &fixed);
-        assert_eq!(overlay(fixed, &third), meta(&[("rack", "r1"), ("zone", "a")]));
+        assert_eq!(overlay(configured.clone(), &second), meta(&[("zone", "a")]));
+        let third = merge_changes(&second, changes(&[("rack", Some("r1"))]), &configured);
+        assert_eq!(overlay(configured, &third), meta(&[("rack", "r1"), ("zone", "a")]));
     }
 
     #[test]
-    fn keys_are_what_a_constraint_can_name() {
-        for (key, fine) in
+    fn keys_must_be_dotted_hcl_identifiers() {
+        for (key, is_valid) in
             [("rack", true), ("a.b-c._d", true), ("größe", true), ("1a", false), ("a b", false), ("a..b", false)]
         {
-            assert_eq!(check(&changes(&[(key, None)])).is_ok(), fine, "{key}");
+            assert_eq!(validate(&changes(&[(key, None)])).is_ok(), is_valid, "{key}");
         }
-        let text = |requested: &[(&str, Option<&str>)]| check(&changes(requested)).unwrap_err().to_string();
-        assert_eq!(text(&[]), "missing required Meta object");
-        assert_eq!(text(&[("", Some("x"))]), "metadata keys must not be empty");
-        assert_eq!(text(&[("-", Some("x"))]), "\"-\" is invalid; metadata keys must be valid dotted hcl identifiers");
+        let error_message = |requested: &[(&str, Option<&str>)]| validate(&changes(requested)).unwrap_err().to_string();
+        assert_eq!(error_message(&[]), "missing required Meta object");
+        assert_eq!(error_message(&[("", Some("x"))]), "metadata keys must not be empty");
+        assert_eq!(
+            error_message(&[("-", Some("x"))]),
+            "\"-\" is invalid; metadata keys must be valid dotted hcl identifiers"
+        );
     }
 }

@@ -22,8 +22,8 @@ pub struct NodeHandle {
     /// The connection to servers.
     pub connection: Arc<dyn Connection>,
     node: Arc<RwLock<Arc<Node>>>,
-    registration_due: watch::Sender<u64>,
-    active: Arc<Mutex<BTreeSet<AllocationId>>>,
+    registration_trigger: watch::Sender<u64>,
+    active_allocations: Arc<Mutex<BTreeSet<AllocationId>>>,
 }
 
 impl std::fmt::Debug for NodeHandle {
@@ -38,24 +38,24 @@ impl NodeHandle {
         identity: Identity,
         connection: Arc<dyn Connection>,
         node: Node,
-        registration_due: watch::Sender<u64>,
+        registration_trigger: watch::Sender<u64>,
     ) -> Self {
         Self {
             identity,
             connection,
             node: Arc::new(RwLock::new(Arc::new(node))),
-            registration_due,
-            active: Arc::default(),
+            registration_trigger,
+            active_allocations: Arc::default(),
         }
     }
 
     /// Whether a task of the allocation is running on this node or may still start. It is false once `postrun` begins.
     pub fn is_active(&self, allocation: AllocationId) -> bool {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner).contains(&allocation)
+        self.active_allocations.lock().unwrap_or_else(PoisonError::into_inner).contains(&allocation)
     }
 
     pub(crate) fn set_active(&self, allocation: AllocationId, is_active: bool) {
-        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.active_allocations.lock().unwrap_or_else(PoisonError::into_inner);
         if is_active {
             active.insert(allocation);
         } else {
@@ -93,11 +93,11 @@ impl NodeHandle {
     }
 
     /// Changes the node, and registers it again if that made a difference.
-    pub fn update(&self, change: impl FnOnce(&mut Node)) {
+    pub fn change_and_reregister(&self, change: impl FnOnce(&mut Node)) {
         let before = self.get();
         self.change(change);
         if before != self.get() {
-            self.registration_due.send_modify(|count| *count += 1);
+            self.registration_trigger.send_modify(|count| *count += 1);
         }
     }
 }

@@ -33,108 +33,108 @@ const CHANNEL_CAPACITY: usize = 16;
 
 /// The server list. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Servers(Arc<Inner>);
+pub struct ServerList(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     dial: Arc<dyn Dial>,
     runtime: Runtime,
     region: String,
-    list: Mutex<List>,
+    state: Mutex<ListState>,
     /// Counts changes of the server in use.
     changes: watch::Sender<u64>,
     /// Whether the server responded to the last refresh.
-    answering: watch::Sender<bool>,
+    responding: watch::Sender<bool>,
     /// Triggers an immediate refresh.
     refresh: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]
-struct List {
+struct ListState {
     /// The addresses from the configuration or an operator.
     configured: Vec<String>,
     /// The addresses that the cluster reports. The first is in use.
     known: Vec<String>,
     /// The server that holds the control stream.
-    control: Option<String>,
+    control_server: Option<String>,
     /// Consecutive "no leader" errors of the server in use.
-    leaderless: u32,
+    leaderless_calls: u32,
     /// Whether an operator has set the list. The configured addresses are then unused until the next start.
-    is_set: bool,
+    set_by_operator: bool,
     /// The server in the same process. It is used exclusively, even if it fails, or not at all.
     local: Option<String>,
 }
 
-impl List {
+impl ListState {
     fn uses_local_server(&self) -> bool {
         self.local.is_some() && self.known.first() == self.local.as_ref()
     }
 }
 
-impl Servers {
+impl ServerList {
     /// Starts with the configured `HOST:PORT` addresses, and refreshes them from the cluster.
     pub fn start(configured: Vec<String>, region: &str, dial: Arc<dyn Dial>, runtime: Runtime) -> Self {
         let mut known = configured.clone();
         shuffle(&mut known, &runtime);
-        let list = Mutex::new(List { configured, known, ..List::default() });
+        let state = Mutex::new(ListState { configured, known, ..ListState::default() });
         let region = region.to_owned();
         let tasks = runtime.tasks.clone();
-        let (changes, answering) = (watch::Sender::new(0), watch::Sender::new(false));
-        let inner = Inner { dial, runtime, region, list, changes, answering, refresh: tokio::sync::Notify::new() };
+        let (changes, responding) = (watch::Sender::new(0), watch::Sender::new(false));
+        let inner = Inner { dial, runtime, region, state, changes, responding, refresh: tokio::sync::Notify::new() };
         let servers = Self(Arc::new(inner));
-        tasks.spawn(TaskKind::ClientLoop, servers.clone().follow());
+        tasks.spawn(TaskKind::ClientLoop, servers.clone().refresh_loop());
         servers
     }
 
-    fn list(&self) -> MutexGuard<'_, List> {
-        self.0.list.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, ListState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The servers, the one in use first.
     pub fn addresses(&self) -> Vec<String> {
-        self.list().known.clone()
+        self.lock().known.clone()
     }
 
     /// Replaces the server list.
     pub fn set(&self, servers: Vec<String>) {
         {
-            let mut list = self.list();
+            let mut list = self.lock();
             list.configured.clone_from(&servers);
             list.known = servers;
-            list.is_set = true;
+            list.set_by_operator = true;
         }
-        self.changed();
+        self.notify_changed();
         self.0.refresh.notify_one();
     }
 
     /// Replaces the list with those of `servers` that respond. If none does, it stays unchanged: a mistyped address
     /// would make the node go down and its tasks run twice.
-    pub async fn replace(&self, servers: Vec<String>) -> Result<(), RpcError> {
-        let (mut answering, mut last) = (Vec::new(), RpcError::Unreachable);
+    pub async fn replace_if_responding(&self, servers: Vec<String>) -> Result<(), RpcError> {
+        let (mut responding, mut last_error) = (Vec::new(), RpcError::Unreachable);
         for address in servers {
             match self.hello(&address).await {
-                Ok(_) => answering.push(address),
-                Err(error) => last = error,
+                Ok(_) => responding.push(address),
+                Err(error) => last_error = error,
             }
         }
-        if answering.is_empty() {
-            return Err(last);
+        if responding.is_empty() {
+            return Err(last_error);
         }
-        self.set(answering);
+        self.set(responding);
         Ok(())
     }
 
     /// Uses only the server in the same process until other servers are set, and never after that.
     pub fn pin_to_local(&self, local: &str) {
-        self.list().local = Some(local.to_owned());
+        self.lock().local = Some(local.to_owned());
         self.set(vec![local.to_owned()]);
     }
 
     /// Applies reloaded addresses. New ones are tried first, and the others stay in the list.
-    pub fn configure(&self, servers: Vec<String>) {
+    pub fn set_configured(&self, servers: Vec<String>) {
         {
-            let mut list = self.list();
-            if list.is_set {
+            let mut list = self.lock();
+            if list.set_by_operator {
                 return;
             }
             let mut new: Vec<String> =
@@ -147,14 +147,14 @@ impl Servers {
             list.known.splice(..0, new);
             list.known.truncate(MAX_SERVERS);
         }
-        self.changed();
+        self.notify_changed();
         self.0.refresh.notify_one();
     }
 
     /// Puts unknown servers that were discovered from other hosts first. The configured ones stay.
-    pub fn suggest(&self, servers: Vec<String>) {
+    pub fn add_discovered(&self, servers: Vec<String>) {
         {
-            let mut list = self.list();
+            let mut list = self.lock();
             let mut new: Vec<String> = servers.into_iter().filter(|server| !list.known.contains(server)).collect();
             if new.is_empty() || list.uses_local_server() {
                 return;
@@ -163,25 +163,25 @@ impl Servers {
             list.known.splice(..0, new);
             list.known.truncate(MAX_SERVERS);
         }
-        self.changed();
+        self.notify_changed();
         self.0.refresh.notify_one();
     }
 
     /// Watches whether the server in use responds.
-    pub fn answering(&self) -> watch::Receiver<bool> {
-        self.0.answering.subscribe()
+    pub fn watch_responding(&self) -> watch::Receiver<bool> {
+        self.0.responding.subscribe()
     }
 
     /// The server in use.
     pub fn current(&self) -> Option<String> {
-        self.list().known.first().cloned()
+        self.lock().known.first().cloned()
     }
 
     /// Records that a server failed, and switches to the next.
-    pub fn failed(&self, address: &str) {
+    pub fn mark_failed(&self, address: &str) {
         {
-            let mut list = self.list();
-            list.leaderless = 0;
+            let mut list = self.lock();
+            list.leaderless_calls = 0;
             if list.uses_local_server() || list.known.first().map(String::as_str) != Some(address) {
                 return;
             }
@@ -192,11 +192,11 @@ impl Servers {
             list.known.extend(missing);
         }
         tracing::debug!(%address, "a server failed; switching to the next one");
-        self.changed();
+        self.notify_changed();
         self.0.refresh.notify_one();
     }
 
-    fn changed(&self) {
+    fn notify_changed(&self) {
         self.0.changes.send_modify(|count| *count += 1);
     }
 
@@ -207,61 +207,64 @@ impl Servers {
     }
 
     /// Switches servers if the result of a call requires it.
-    fn record_result<T>(&self, address: &str, answer: &Result<T, RpcError>) {
-        match answer {
-            Ok(_) => self.list().leaderless = 0,
+    fn record_result<T>(&self, address: &str, result: &Result<T, RpcError>) {
+        match result {
+            Ok(_) => self.lock().leaderless_calls = 0,
             Err(RpcError::NoLeader) => {
-                let mut list = self.list();
-                list.leaderless += 1;
-                if list.leaderless >= MAX_LEADERLESS_CALLS {
+                let mut list = self.lock();
+                list.leaderless_calls += 1;
+                if list.leaderless_calls >= MAX_LEADERLESS_CALLS {
                     drop(list);
-                    self.failed(address);
+                    self.mark_failed(address);
                 }
             }
             Err(RpcError::Busy | RpcError::Refused(_) | RpcError::Codec(_)) => {}
             Err(error)
                 if matches!(
-                    error.reach(),
-                    Reachability::Answers | Reachability::Refuses | Reachability::Silent | Reachability::Unknown
+                    error.reachability(),
+                    Reachability::Responsive
+                        | Reachability::PortClosed
+                        | Reachability::Unresponsive
+                        | Reachability::Unknown
                 ) =>
             {
-                self.failed(address);
+                self.mark_failed(address);
             }
             Err(_) => {}
         }
     }
 
     /// Refreshes and rebalances the list until the agent stops.
-    async fn follow(self) {
-        let mut rebalance = self.rebalance_at();
+    async fn refresh_loop(self) {
+        let mut rebalance_deadline = self.next_rebalance_at();
         loop {
             let refreshed = self.refresh_list().await;
             // A server without a leader also counts as responding.
-            self.0.answering.send_replace(matches!(refreshed, Ok(()) | Err(RpcError::NoLeader)));
-            let pause = if refreshed.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
-            if tokio::time::Instant::now() >= rebalance {
-                rebalance = self.rebalance_at();
-                let moved = {
-                    let mut list = self.list();
+            self.0.responding.send_replace(matches!(refreshed, Ok(()) | Err(RpcError::NoLeader)));
+            let interval = if refreshed.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+            if tokio::time::Instant::now() >= rebalance_deadline {
+                rebalance_deadline = self.next_rebalance_at();
+                let switched = {
+                    let mut list = self.lock();
                     let before = list.known.first().cloned();
                     shuffle(&mut list.known, &self.0.runtime);
                     list.known.first() != before.as_ref()
                 };
-                if moved {
-                    self.changed();
+                if switched {
+                    self.notify_changed();
                 }
             }
-            let pause = pause + self.0.runtime.seeds.jitter(pause / 4);
+            let interval = interval + self.0.runtime.seeds.jitter(interval / 4);
             let refresh_requested = self.0.refresh.notified();
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(interval) => {}
                 // Limits the rate of refreshes.
                 () = refresh_requested => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
-    fn rebalance_at(&self) -> tokio::time::Instant {
+    fn next_rebalance_at(&self) -> tokio::time::Instant {
         tokio::time::Instant::now() + REBALANCE_INTERVAL + self.0.runtime.seeds.jitter(REBALANCE_INTERVAL)
     }
 
@@ -276,14 +279,14 @@ impl Servers {
     /// Fetches the server list from the server in use.
     async fn refresh_list(&self) -> Result<(), RpcError> {
         let address = self.current().ok_or(RpcError::Unreachable)?;
-        let answer = self.hello(&address).await;
-        self.record_result(&address, &answer);
-        let answer = answer.inspect_err(|error| {
+        let response = self.hello(&address).await;
+        self.record_result(&address, &response);
+        let response = response.inspect_err(|error| {
             tracing::debug!(%address, %error, "cannot get the server list from a server");
         })?;
         let reported: Vec<String> =
-            answer.members.iter().map(|member| member.rpc.to_string()).filter(|rpc| !rpc.is_empty()).collect();
-        let mut list = self.list();
+            response.members.iter().map(|member| member.rpc.to_string()).filter(|rpc| !rpc.is_empty()).collect();
+        let mut list = self.lock();
         if list.uses_local_server() {
             return Ok(());
         }
@@ -304,24 +307,24 @@ impl Servers {
 }
 
 fn shuffle(addresses: &mut [String], runtime: &Runtime) {
-    for at in (1..addresses.len()).rev() {
-        addresses.swap(at, (runtime.seeds.seed() % (at as u64 + 1)) as usize);
+    for index in (1..addresses.len()).rev() {
+        addresses.swap(index, (runtime.seeds.seed() % (index as u64 + 1)) as usize);
     }
 }
 
 #[async_trait]
-impl Connection for Servers {
+impl Connection for ServerList {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
-        let mut tries = self.list().known.len().clamp(1, 3);
+        let mut attempts_left = self.lock().known.len().clamp(1, 3);
         loop {
             let (address, connection) = self.connection()?;
-            let answer = connection.call(method, request.clone()).await;
-            self.record_result(&address, &answer);
-            tries -= 1;
+            let result = connection.call(method, request.clone()).await;
+            self.record_result(&address, &result);
+            attempts_left -= 1;
             // A call that was not executed can be retried on the next server at once.
-            let try_next = matches!(&answer, Err(error) if error.reach() == Reachability::Refuses || error.reach() == Reachability::Silent);
-            if tries == 0 || !try_next {
-                return answer;
+            let try_next = matches!(&result, Err(error) if error.reachability() == Reachability::PortClosed || error.reachability() == Reachability::Unresponsive);
+            if attempts_left == 0 || !try_next {
+                return result;
             }
         }
     }
@@ -335,7 +338,7 @@ impl Connection for Servers {
         self.record_result(&address, &opened);
         let mut messages = opened?;
         if method == Method::NodeControl {
-            self.list().control = Some(address.clone());
+            self.lock().control_server = Some(address.clone());
         }
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let servers = self.clone();
@@ -355,14 +358,14 @@ impl Connection for Servers {
                 }
             }
             // The server closed the stream or is unreachable.
-            servers.failed(&address);
+            servers.mark_failed(&address);
         });
         Ok(Updates::new(receiver))
     }
 
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError> {
         if let TunnelHello::Reverse { .. } = hello {
-            let address = self.list().control.clone().ok_or(RpcError::Unreachable)?;
+            let address = self.lock().control_server.clone().ok_or(RpcError::Unreachable)?;
             return self.0.dial.dial(&address).tunnel(hello).await;
         }
         let (address, connection) = self.connection()?;
@@ -423,23 +426,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn newly_configured_servers_are_used_and_old_ones_are_kept() {
         let fake = Arc::new(FakeCluster { down: Mutex::new(vec!["old:1".into()]) });
-        let servers = Servers::start(vec!["old:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
+        let servers =
+            ServerList::start(vec!["old:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
         assert!(servers.call(Method::NodeHeartbeat, Vec::new()).await.is_err());
-        servers.configure(vec!["a:1".into()]);
+        servers.set_configured(vec!["a:1".into()]);
         assert_eq!(servers.addresses(), ["a:1", "old:1"]);
         assert_eq!(servers.call(Method::NodeHeartbeat, Vec::new()).await.unwrap(), b"a:1");
-        servers.answering().wait_for(|answers| *answers).await.unwrap();
+        servers.watch_responding().wait_for(|responding| *responding).await.unwrap();
         // Setting the same list again changes nothing.
         let known = servers.addresses();
-        servers.configure(vec!["a:1".into()]);
+        servers.set_configured(vec!["a:1".into()]);
         assert_eq!(servers.addresses(), known);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_node_discovers_the_servers_and_fails_over_to_the_next() {
         let fake = Arc::new(FakeCluster::default());
-        let servers =
-            Servers::start(vec!["a:1".into()], "global", Arc::new(FakeDial(Arc::clone(&fake))), Runtime::simulated(7));
+        let servers = ServerList::start(
+            vec!["a:1".into()],
+            "global",
+            Arc::new(FakeDial(Arc::clone(&fake))),
+            Runtime::simulated(7),
+        );
         while servers.addresses().len() < 3 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -455,18 +463,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_keeps_its_servers_when_none_of_the_new_ones_responds() {
         let fake = Arc::new(FakeCluster { down: Mutex::new(vec!["typo:1".into()]) });
-        let servers = Servers::start(vec!["a:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
-        assert!(servers.replace(vec!["typo:1".into()]).await.is_err());
+        let servers = ServerList::start(vec!["a:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
+        assert!(servers.replace_if_responding(vec!["typo:1".into()]).await.is_err());
         assert!(servers.addresses().contains(&"a:1".to_owned()));
-        servers.replace(vec!["typo:1".into(), "b:1".into()]).await.unwrap();
+        servers.replace_if_responding(vec!["typo:1".into(), "b:1".into()]).await.unwrap();
         assert_eq!(servers.addresses(), ["b:1"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_server_of_the_same_process_is_used_alone_or_not_at_all() {
+    async fn local_server_is_used_exclusively_or_not_at_all() {
         let fake = Arc::new(FakeCluster::default());
         let dial = Arc::new(FakeDial(Arc::clone(&fake)));
-        let servers = Servers::start(Vec::new(), "global", dial, Runtime::simulated(7));
+        let servers = ServerList::start(Vec::new(), "global", dial, Runtime::simulated(7));
         servers.pin_to_local("a:1");
         let mut updates = servers.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
         tokio::time::sleep(2 * REBALANCE_INTERVAL).await;
@@ -488,7 +496,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_rebalances_periodically() {
         let dial = Arc::new(FakeDial(Arc::default()));
-        let servers = Servers::start(vec!["a:1".into()], "global", dial, Runtime::simulated(7));
+        let servers = ServerList::start(vec!["a:1".into()], "global", dial, Runtime::simulated(7));
         let mut used = std::collections::BTreeSet::new();
         for _ in 0..30 {
             tokio::time::sleep(2 * REBALANCE_INTERVAL).await;

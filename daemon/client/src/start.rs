@@ -11,12 +11,12 @@ use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_supervisor::{Supervisor, TaskHandleId};
 
 use crate::allocation::network;
-use crate::allocation::runner::Origin;
+use crate::allocation::runner::RunnerOrigin;
 use crate::client::{Client, Inner};
-use crate::config::{ClientConfig, images};
+use crate::config::{ClientConfig, images_dir};
 use crate::contact::Contact;
-use crate::context::{Context, Parts};
-use crate::fingerprint::{self, Volumes};
+use crate::context::{Context, ContextParts};
+use crate::fingerprint::{self, ProbedVolumes};
 use crate::identity::{self, IdentityError};
 use crate::metadata::DynamicMetadata;
 use crate::node::NodeHandle;
@@ -67,18 +67,18 @@ impl Client {
         connection: Arc<dyn Connection>,
         runtime: Runtime,
     ) -> Result<Self, StartError> {
-        let setup = nomadd_supervisor::Config {
+        let supervisor_config = nomadd_supervisor::Config {
             cgroup_parent: config.cgroup_parent.clone(),
             executor: config.executor.clone(),
             rlimits: config.task_rlimits.clone(),
             journal: config.journal,
         };
-        let supervisor = nomadd_supervisor::choose(config.supervisor, &setup, runtime.clone()).await?;
-        Self::start_with(config, connection, runtime, supervisor).await
+        let supervisor = nomadd_supervisor::choose(config.supervisor, &supervisor_config, runtime.clone()).await?;
+        Self::start_with_supervisor(config, connection, runtime, supervisor).await
     }
 
     /// Starts a client with a given supervisor.
-    pub async fn start_with(
+    pub async fn start_with_supervisor(
         config: ClientConfig,
         connection: Arc<dyn Connection>,
         runtime: Runtime,
@@ -92,20 +92,20 @@ impl Client {
         let store = Store::open(&config.state_dir)?;
         create_alloc_dir(&config.alloc_dir)
             .map_err(|source| StartError::AllocDir { path: config.alloc_dir.clone(), source })?;
-        let mut setup = config.drivers.clone();
-        setup.images.get_or_insert_with(|| images(&config.alloc_dir));
-        let drivers = Registry::new(&setup)?;
-        let mut node = fingerprint::node(&config, &drivers, identity.id, runtime.clock.now())?;
+        let mut driver_config = config.drivers.clone();
+        driver_config.image_dir.get_or_insert_with(|| images_dir(&config.alloc_dir));
+        let drivers = Registry::new(&driver_config)?;
+        let mut node = fingerprint::fingerprint_node(&config, &drivers, identity.id, runtime.clock.now())?;
         fingerprint::supervision(&mut node, supervisor.enforcement());
-        let Volumes { offered, pending } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
-        node.host_volumes = offered;
+        let ProbedVolumes { available, pending } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
+        node.host_volumes = available;
         let stored = store.restore()?;
         let metadata = DynamicMetadata::restore(&store)?;
         metadata.apply_to(&mut node);
-        let node = NodeHandle::new(identity, Arc::clone(&connection), node, metadata.registration_due());
+        let node = NodeHandle::new(identity, Arc::clone(&connection), node, metadata.registration_trigger());
         let storage = Storage::open(&config, node.clone(), runtime.clone()).await?;
-        let networks = networks(&config, &runtime);
-        let context = Arc::new(Context::new(Parts {
+        let networks = build_networks(&config, &runtime);
+        let context = Arc::new(Context::new(ContextParts {
             config,
             identity,
             runtime,
@@ -121,38 +121,43 @@ impl Client {
             consul,
         }));
         let tasks = stored.iter().flat_map(|stored| {
-            let tasks = context.store.executors(stored.id()).into_iter();
+            let tasks = context.store.tasks_with_executors(stored.id()).into_iter();
             tasks.map(|task| TaskHandleId::new(stored.id().to_string(), task))
         });
         let tasks: Vec<TaskHandleId> = tasks.collect();
-        let sweeping = Arc::clone(&context);
+        let sweep_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
         // interrupts it, the next agent finishes it.
         let sweep = move || {
-            sweeping.drivers.sweep(&tasks, |allocation| belongs_to_other_agent(&sweeping.config.alloc_dir, allocation));
+            sweep_context.drivers.remove_orphans(&tasks, |allocation| {
+                belongs_to_other_agent(&sweep_context.config.alloc_dir, allocation)
+            });
         };
         drop(context.import_pool.run(sweep).await);
         let contact = Contact::resume(context.store.contact()?);
         let inner = Arc::new(Inner::new(context, contact, lock));
-        let known: BTreeSet<String> = stored.iter().map(|stored| stored.id().to_string()).collect();
+        let stored_ids: BTreeSet<String> = stored.iter().map(|stored| stored.id().to_string()).collect();
         for stored in stored {
             inner.restore(stored).await;
         }
-        inner.context.supervisor.remove_orphans(&inner.context.identity.id.to_string(), &known).await;
+        inner.context.supervisor.remove_orphans(&inner.context.identity.id.to_string(), &stored_ids).await;
         let tasks = &inner.context.runtime.tasks;
         // List the networks before new ones exist, and tear them down in the background, because plugins can hang.
         let mut unused = inner.context.networks.ids_with_prefix("");
-        unused.retain(|id| !known.contains(network::owner(id)));
-        let sweeping = Arc::clone(&inner.context);
+        unused.retain(|id| !stored_ids.contains(network::allocation_id_of(id)));
+        let sweep_context = Arc::clone(&inner.context);
         tasks.spawn(TaskKind::Background, async move {
-            sweeping.networks.restore_firewall_rules().await;
-            sweeping.networks.sweep(unused).await;
+            sweep_context.networks.restore_firewall_rules().await;
+            sweep_context.networks.remove_unused(unused).await;
         });
         tasks.spawn(TaskKind::Background, fingerprint::plugins(Arc::clone(&inner.context)));
-        tasks.spawn(TaskKind::Background, fingerprint::follow(Arc::clone(&inner.context), inner.registered.clone()));
+        tasks.spawn(
+            TaskKind::Background,
+            fingerprint::watch_addresses(Arc::clone(&inner.context), inner.registrations.clone()),
+        );
         tasks.spawn(TaskKind::Background, fingerprint::integrations(Arc::clone(&inner.context)));
         if let Some(consul) = inner.context.consul.clone() {
-            tasks.spawn(TaskKind::ClientLoop, services::consul::sync(Arc::clone(&inner), consul));
+            tasks.spawn(TaskKind::ClientLoop, services::consul::sync_loop(Arc::clone(&inner), consul));
         }
         inner.offer_pending_volumes(pending, 0);
         tasks.spawn(TaskKind::ClientLoop, sync::heartbeat_loop(Arc::clone(&inner), Arc::clone(&connection)));
@@ -168,12 +173,14 @@ impl Client {
 impl Inner {
     async fn restore(self: &Arc<Self>, stored: StoredAllocation) {
         match stored {
-            StoredAllocation::Intact(assigned, progress) => self.run(*assigned, Origin::Restored(progress)),
+            StoredAllocation::Intact(assigned, progress) => {
+                self.spawn_runner(*assigned, RunnerOrigin::Restored(progress))
+            }
             StoredAllocation::Corrupt(id) => {
                 tracing::warn!(%id, "the state of an allocation is unreadable; cleaning up the allocation");
                 network::tear_down(&self.context, &id.to_string()).await;
-                for task in self.context.store.executors(id) {
-                    let directory = self.context.store.executor(id, &task);
+                for task in self.context.store.tasks_with_executors(id) {
+                    let directory = self.context.store.executor_dir(id, &task);
                     let task = TaskHandleId::new(id.to_string(), task);
                     self.context.supervisor.remove_leftovers(&task, &directory).await;
                     let context = Arc::clone(&self.context);
@@ -189,15 +196,15 @@ impl Inner {
 }
 
 /// The manager of allocation networks. A missing executor binary is reported when a network is first set up.
-fn networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
+fn build_networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
     let helper = nomadd_supervisor::executor_program(config.executor.as_deref());
     let helper = helper.unwrap_or_else(|_| "nomadd-executor".into());
-    let mut setup = nomadd_network::Config::new(config.state_dir.join("networks"), helper);
-    setup.plugins.clone_from(&config.network.plugins);
-    setup.configurations.clone_from(&config.network.configurations);
-    setup.bridge.clone_from(&config.network.bridge);
-    setup.discovery = config.discovery.clone();
-    Networks::new(setup, runtime.clone())
+    let mut network_config = nomadd_network::Config::new(config.state_dir.join("networks"), helper);
+    network_config.plugin_dirs.clone_from(&config.network.plugin_dirs);
+    network_config.config_dir.clone_from(&config.network.config_dir);
+    network_config.bridge.clone_from(&config.network.bridge);
+    network_config.discovery = config.discovery.clone();
+    Networks::new(network_config, runtime.clone())
 }
 
 /// Creates `alloc_dir`, and warns if tasks of other users cannot traverse it or its ancestors.

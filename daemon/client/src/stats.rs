@@ -9,12 +9,12 @@ use nomadd_model::{
 };
 use nomadd_supervisor::{Controller, Handle, Usage};
 
-use crate::allocation::shared::{RequestError, Running};
+use crate::allocation::shared::{RequestError, RunningTask};
 use crate::client::Client;
 use crate::fingerprint::storage;
-use crate::host_usage::read;
+use crate::host_usage::read_or_empty;
 
-fn memory(meminfo: &str) -> HostMemoryStats {
+fn memory_stats(meminfo: &str) -> HostMemoryStats {
     let field = |key: &str| {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
         line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()).unwrap_or(0) << 10
@@ -25,12 +25,12 @@ fn memory(meminfo: &str) -> HostMemoryStats {
 }
 
 /// The usage of the file system that contains `path`.
-pub fn disk(path: &Path, device: &str, mountpoint: &str) -> Option<HostDiskStats> {
+pub fn disk_stats(path: &Path, device: &str, mountpoint: &str) -> Option<HostDiskStats> {
     let stat = rustix::fs::statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     let used = bytes(stat.f_blocks.saturating_sub(stat.f_bfree));
     let (size, available) = (bytes(stat.f_blocks), bytes(stat.f_bavail));
-    let percent = |part: u64, whole: u64| if whole > 0 { part as f64 * 100.0 / whole as f64 } else { 0.0 };
+    let percent = |part: u64, total: u64| if total > 0 { part as f64 * 100.0 / total as f64 } else { 0.0 };
     Some(HostDiskStats {
         available,
         device: device.to_owned(),
@@ -43,21 +43,21 @@ pub fn disk(path: &Path, device: &str, mountpoint: &str) -> Option<HostDiskStats
     })
 }
 
-fn disks(mounts: &str) -> Vec<HostDiskStats> {
-    let mut seen = Vec::new();
+fn mounted_disk_stats(mounts: &str) -> Vec<HostDiskStats> {
+    let mut disk_list = Vec::new();
     let mounts = mounts.lines().filter_map(|line| {
-        let mut words = line.split(' ');
-        let (device, point, kind) = (words.next()?, words.next()?, words.next()?);
+        let mut fields = line.split(' ');
+        let (device, mount_point, kind) = (fields.next()?, fields.next()?, fields.next()?);
         // A ZFS dataset has no device of its own.
-        (device.starts_with("/dev/") || kind == "zfs").then_some((device, point))
+        (device.starts_with("/dev/") || kind == "zfs").then_some((device, mount_point))
     });
-    for (device, point) in mounts {
-        if seen.iter().any(|stats: &HostDiskStats| stats.device == device) {
+    for (device, mount_point) in mounts {
+        if disk_list.iter().any(|stats: &HostDiskStats| stats.device == device) {
             continue;
         }
-        seen.extend(disk(Path::new(&point.replace("\\040", " ")), device, point));
+        disk_list.extend(disk_stats(Path::new(&mount_point.replace("\\040", " ")), device, mount_point));
     }
-    seen
+    disk_list
 }
 
 impl Client {
@@ -68,19 +68,19 @@ impl Client {
             let node = inner.context.node();
             let cores = node.node_resources.cpu.total_cpu_cores.max(1);
             let mhz = node.node_resources.cpu.cpu_shares as f64 / cores as f64;
-            let cpu = inner.host_usage.cores(mhz);
-            let uptime = read("/proc/uptime");
+            let cpu = inner.host_usage.sample_cores(mhz);
+            let uptime = read_or_empty("/proc/uptime");
             let uptime = uptime.split(['.', ' ']).next().and_then(|seconds| seconds.parse().ok()).unwrap_or(0);
-            let mounts = read("/proc/self/mounts");
+            let mounts = read_or_empty("/proc/self/mounts");
             let alloc_dir = &inner.context.config.alloc_dir;
-            let device = storage::device(&mounts, alloc_dir).unwrap_or_default();
+            let device = storage::mount_device(&mounts, alloc_dir).unwrap_or_default();
             HostStats {
-                alloc_dir_stats: disk(alloc_dir, &device, &alloc_dir.to_string_lossy()),
+                alloc_dir_stats: disk_stats(alloc_dir, &device, &alloc_dir.to_string_lossy()),
                 cpu_ticks_consumed: cpu.iter().map(|core| core.total_ticks).sum(),
                 cpu,
                 device_stats: Vec::new(),
-                disk_stats: disks(&mounts),
-                memory: Some(memory(&read("/proc/meminfo"))),
+                disk_stats: mounted_disk_stats(&mounts),
+                memory: Some(memory_stats(&read_or_empty("/proc/meminfo"))),
                 timestamp: inner.context.runtime.clock.now().0,
                 uptime,
             }
@@ -94,15 +94,15 @@ impl Client {
         id: AllocationId,
         task: Option<&str>,
     ) -> Result<AllocResourceUsage, RequestError> {
-        let shared = self.0.shared(id)?;
+        let shared = self.0.shared_alloc(id)?;
         shared.wait_for_adoption().await;
         let running: Vec<(Text, Handle, Option<Usage>)> = {
             let view = shared.lock();
             if let Some(task) = task.filter(|task| view.task(task).is_none()) {
                 return Err(RequestError::UnknownTask(task.to_owned()));
             }
-            let wanted = view.running.iter().filter(|(name, _)| task.is_none_or(|task| task == name.as_str()));
-            wanted.map(|(name, running)| (name.clone(), running.handle.clone(), running.usage.clone())).collect()
+            let selected = view.running.iter().filter(|(name, _)| task.is_none_or(|task| task == name.as_str()));
+            selected.map(|(name, running)| (name.clone(), running.handle.clone(), running.usage.clone())).collect()
         };
         let node = self.node();
         let cores = node.node_resources.cpu.total_cpu_cores.max(1);
@@ -110,19 +110,19 @@ impl Client {
         let clock = &self.0.context.runtime.clock;
         let mut usage = AllocResourceUsage { timestamp: clock.now().0, ..AllocResourceUsage::default() };
         let mut sum = ResourceUsage::default();
-        for (name, handle, earlier) in running {
+        for (name, handle, previous) in running {
             // Skip a task that has just exited.
-            let Ok(now) = handle.stats().await else { continue };
+            let Ok(current) = handle.stats().await else { continue };
             let age = clock.now().since(handle.started_at()).to_std();
-            let task_stats = task_usage(&now, earlier.as_ref(), age, mhz);
-            add(&mut sum, &task_stats);
-            let pids = now.pids.iter().map(|pid| (pid.to_string(), process(*pid))).collect();
+            let task_stats = task_usage(&current, previous.as_ref(), age, mhz);
+            add_usage(&mut sum, &task_stats);
+            let pids = current.pids.iter().map(|pid| (pid.to_string(), process_usage(*pid))).collect();
             let timestamp = clock.now().0;
             usage
                 .tasks
                 .insert(name.to_string(), TaskResourceUsage { pids, resource_usage: Some(task_stats), timestamp });
-            if let Some(Running { usage, .. }) = shared.lock().running.get_mut(&name) {
-                *usage = Some(now);
+            if let Some(RunningTask { usage, .. }) = shared.lock().running.get_mut(&name) {
+                *usage = Some(current);
             }
         }
         usage.resource_usage = Some(sum);
@@ -131,55 +131,55 @@ impl Client {
 }
 
 /// A task's usage in the API's format. Percentages cover the time since the previous sample, or since the task started.
-fn task_usage(now: &Usage, earlier: Option<&Usage>, age: std::time::Duration, mhz: f64) -> ResourceUsage {
-    let (percent, user, system) = match earlier {
-        Some(earlier) => now.cpu_percent_since(earlier),
+fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duration, mhz: f64) -> ResourceUsage {
+    let (percent, user, system) = match previous {
+        Some(previous) => current.cpu_percent_since(previous),
         None => {
-            let span = age.as_nanos() as f64;
-            let percent = |cpu_ns: u64| if span > 0.0 { cpu_ns as f64 * 100.0 / span } else { 0.0 };
-            (percent(now.cpu_total_ns), percent(now.cpu_user_ns), percent(now.cpu_system_ns))
+            let elapsed_ns = age.as_nanos() as f64;
+            let percent = |cpu_ns: u64| if elapsed_ns > 0.0 { cpu_ns as f64 * 100.0 / elapsed_ns } else { 0.0 };
+            (percent(current.cpu_total_ns), percent(current.cpu_user_ns), percent(current.cpu_system_ns))
         }
     };
-    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    let memory = if now.measured.contains(&Controller::Memory) {
-        words(&["RSS", "Cache", "Swap", "Usage", "Max Usage", "Kernel Usage"])
+    let to_strings = |to_strings: &[&str]| to_strings.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    let memory = if current.measured_controllers.contains(&Controller::Memory) {
+        to_strings(&["RSS", "Cache", "Swap", "Usage", "Max Usage", "Kernel Usage"])
     } else {
-        words(&["RSS"])
+        to_strings(&["RSS"])
     };
     ResourceUsage {
         cpu_stats: Some(CpuStats {
-            measured: words(&["System Mode", "User Mode", "Percent", "Throttled Periods", "Throttled Time"]),
+            measured: to_strings(&["System Mode", "User Mode", "Percent", "Throttled Periods", "Throttled Time"]),
             percent,
             system_mode: system,
-            throttled_periods: now.throttled_periods,
-            throttled_time: now.throttled_ns,
+            throttled_periods: current.throttled_periods,
+            throttled_time: current.throttled_ns,
             total_ticks: percent / 100.0 * mhz,
             user_mode: user,
         }),
         device_stats: Vec::new(),
         memory_stats: Some(MemoryStats {
-            cache: now.cache,
-            kernel_usage: now.kernel,
-            max_usage: now.max_usage,
+            cache: current.cache,
+            kernel_usage: current.kernel,
+            max_usage: current.max_usage,
             measured: memory,
-            rss: now.rss,
-            swap: now.swap,
-            usage: now.usage,
+            rss: current.rss,
+            swap: current.swap,
+            usage: current.usage,
             ..MemoryStats::default()
         }),
     }
 }
 
 /// The resident memory of one process. CPU time is counted only for the whole task.
-fn process(pid: i32) -> ResourceUsage {
-    const PAGE: u64 = 4096;
-    let statm = read(&format!("/proc/{pid}/statm"));
-    let pages = statm.split_ascii_whitespace().nth(1).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
-    let memory = MemoryStats { measured: vec!["RSS".to_owned()], rss: pages * PAGE, ..MemoryStats::default() };
+fn process_usage(pid: i32) -> ResourceUsage {
+    const PAGE_BYTES: u64 = 4096;
+    let statm = read_or_empty(&format!("/proc/{pid}/statm"));
+    let pages = statm.split_ascii_whitespace().nth(1).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+    let memory = MemoryStats { measured: vec!["RSS".to_owned()], rss: pages * PAGE_BYTES, ..MemoryStats::default() };
     ResourceUsage { cpu_stats: Some(CpuStats::default()), device_stats: Vec::new(), memory_stats: Some(memory) }
 }
 
-fn add(sum: &mut ResourceUsage, task_stats: &ResourceUsage) {
+fn add_usage(sum: &mut ResourceUsage, task_stats: &ResourceUsage) {
     let (Some(cpu), Some(memory)) = (&task_stats.cpu_stats, &task_stats.memory_stats) else { return };
     let total = sum.cpu_stats.get_or_insert_default();
     total.measured.clone_from(&cpu.measured);
@@ -206,14 +206,14 @@ mod tests {
     #[test]
     fn disks_are_block_devices_and_zfs_datasets() {
         let mounts = "proc / proc rw 0 0\n/dev/vda1 / ext4 rw 0 0\n/dev/vda1 / ext4 rw 0 0\ntank/data / zfs rw 0 0\n";
-        let names: Vec<String> = disks(mounts).into_iter().map(|disk| disk.device).collect();
+        let names: Vec<String> = mounted_disk_stats(mounts).into_iter().map(|disk| disk.device).collect();
         assert_eq!(names, ["/dev/vda1", "tank/data"]);
     }
 
     #[test]
     fn used_memory_excludes_reclaimable_memory() {
         let text = "MemTotal: 1000 kB\nMemFree: 200 kB\nMemAvailable: 600 kB\nBuffers: 100 kB\nCached: 300 kB\n";
-        let stats = memory(text);
+        let stats = memory_stats(text);
         assert_eq!((stats.total, stats.used, stats.available), (1000 << 10, 400 << 10, 600 << 10));
     }
 }

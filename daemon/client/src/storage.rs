@@ -27,10 +27,10 @@ pub struct Storage {
     csi_dir: PathBuf,
     plugins: Arc<Registry>,
     /// The generation number of the next plugin registration.
-    generations: AtomicU64,
+    generation_counter: AtomicU64,
     /// Held while a plugin's base directory is mounted or unmounted.
-    base_dirs: tokio::sync::Mutex<()>,
-    host: HostVolumes,
+    base_dirs_lock: tokio::sync::Mutex<()>,
+    host_volumes: HostVolumes,
     /// Whether a restore of each recorded host volume has been attempted since the agent started.
     host_restored: watch::Sender<bool>,
 }
@@ -41,24 +41,33 @@ impl Storage {
         let state_dir = config.state_dir.canonicalize().map_err(StorageError::io("resolve", &config.state_dir))?;
         let (csi_dir, plugins) = (state_dir.join("csi"), Arc::<Registry>::default());
         let publisher = Publisher::open(csi_dir.clone(), Arc::clone(&plugins), runtime.tasks.clone()).await?;
-        let host = HostVolumes::new(HostSettings {
+        let host_volumes = HostVolumes::new(HostSettings {
             records_dir: state_dir.join("host_volume_records"),
             volumes_dir: config.host_volumes_dir.clone(),
             plugin_dir: config.host_volume_plugin_dir.clone(),
             node_id: node.identity.id.to_string(),
             node_pool: node.get().node_pool.to_string(),
         });
-        let (generations, base_dirs, host_restored) = Default::default();
-        let storage =
-            Arc::new(Self { node, publisher, runtime, csi_dir, plugins, generations, base_dirs, host, host_restored });
+        let (generation_counter, base_dirs_lock, host_restored) = Default::default();
+        let storage = Arc::new(Self {
+            node,
+            publisher,
+            runtime,
+            csi_dir,
+            plugins,
+            generation_counter,
+            base_dirs_lock,
+            host_volumes,
+            host_restored,
+        });
         storage.start_host_volumes().await?;
         Ok(storage)
     }
 
     /// Runs an operation for a server.
-    pub async fn operation(&self, operation: VolumeOperation) -> Result<VolumeOutcome, StorageError> {
+    pub async fn run_operation(&self, operation: VolumeOperation) -> Result<VolumeOutcome, StorageError> {
         use VolumeOperation as Op;
-        let (plugins, done) = (&*self.plugins, |()| VolumeOutcome::default());
+        let (plugins, empty_outcome) = (&*self.plugins, |()| VolumeOutcome::default());
         match operation {
             Op::Validate { volume } => controller::validate(plugins, &volume).await,
             Op::Create { volume } => controller::create(plugins, &volume).await,
@@ -69,12 +78,12 @@ impl Storage {
             }
             Op::Detach { volume, external_node_id } => controller::detach(plugins, &volume, external_node_id).await,
             Op::NodeExpand { volume, alloc_id, usage } => {
-                self.publisher.expand(alloc_id, &volume, &usage).await.map(done)
+                self.publisher.expand(alloc_id, &volume, &usage).await.map(empty_outcome)
             }
             // Success frees the claim, which would admit a second writer.
             Op::NodeUnpublish { alloc_id, .. } if self.node.is_active(alloc_id) => Err(StorageError::InUse(alloc_id)),
             Op::NodeUnpublish { volume, alloc_id, usage: _ } => {
-                self.publisher.unpublish_volume(alloc_id, &volume).await.map(done)
+                self.publisher.unpublish_volume(alloc_id, &volume).await.map(empty_outcome)
             }
             Op::CreateSnapshot { snapshot } => controller::create_snapshot(plugins, snapshot).await,
             Op::DeleteSnapshot { snapshot } => controller::delete_snapshot(plugins, snapshot).await,
@@ -95,7 +104,7 @@ impl Storage {
                 volume.plugin_id.clear();
                 self.create_host_volume(volume).await
             }
-            Op::HostDelete { volume } => self.delete_host_volume(volume).await.map(done),
+            Op::HostDelete { volume } => self.delete_host_volume(volume).await.map(empty_outcome),
         }
     }
 }

@@ -22,25 +22,25 @@ use serde::de::DeserializeOwned;
 use crate::allocation::machine::StoredProgress;
 
 /// The first byte of every file.
-const FORMAT: u8 = 1;
-const ASSIGNED: &str = "allocation";
-const PROGRESS: &str = "progress";
-const METADATA: &str = "metadata";
-const HOOKS: &str = "hooks";
-const BOOT: &str = "boot";
-const CONTACT: &str = "contact";
+const FORMAT_VERSION: u8 = 1;
+const ASSIGNMENT_FILE: &str = "allocation";
+const PROGRESS_FILE: &str = "progress";
+const METADATA_FILE: &str = "metadata";
+const HOOKS_DIR: &str = "hooks";
+const BOOT_ID_FILE: &str = "boot";
+const CONTACT_FILE: &str = "contact";
 
 api_struct! {
     /// When a server last responded.
     pub struct StoredContact {
-        pub boot: String = "Boot",
+        pub current_boot_id: String = "Boot",
         /// The time since that boot.
         pub last_response: Duration = "Heard",
     }
 }
 
 /// Dynamic metadata: a value, or `None` to unset a configured key.
-pub type Changes = BTreeMap<Text, Option<Text>>;
+pub type MetadataChanges = BTreeMap<Text, Option<Text>>;
 
 /// Identifies the state of one hook.
 #[derive(Clone, Debug)]
@@ -64,10 +64,10 @@ pub struct Store {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A system call failed.
-    #[error("cannot {what} {}", path.display())]
+    #[error("cannot {operation} {}", path.display())]
     System {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The path it was applied to.
         path: PathBuf,
         /// The I/O error.
@@ -76,10 +76,10 @@ pub enum StoreError {
     },
     /// Written by a later release.
     #[error(
-        "{} has format {found}; this release knows format {FORMAT}: start a newer release or use another state directory",
+        "{} has format {found}; this release knows format {FORMAT_VERSION}: start a newer release or use another state directory",
         path.display()
     )]
-    Newer {
+    NewerFormat {
         /// The file.
         path: PathBuf,
         /// Its first byte.
@@ -127,43 +127,52 @@ impl Store {
         Ok(Self { root, state_dir: state_dir.to_owned() })
     }
 
-    fn allocation(&self, id: AllocationId) -> PathBuf {
+    fn allocation_dir(&self, id: AllocationId) -> PathBuf {
         self.root.join(id.to_string())
     }
 
     /// The state directory of a task's executor.
-    pub fn executor(&self, id: AllocationId, task: &str) -> PathBuf {
-        self.allocation(id).join("tasks").join(task)
+    pub fn executor_dir(&self, id: AllocationId, task: &str) -> PathBuf {
+        self.allocation_dir(id).join("tasks").join(task)
     }
 
     /// Persists a new allocation. The assignment is written last: if only it existed, the next agent would start an
     /// allocation that was reported as failed for lack of disk space.
-    pub fn begin(&self, assigned: &AssignedAllocation, progress: &StoredProgress) -> Result<(), StoreError> {
+    pub fn create_allocation(
+        &self,
+        assigned: &AssignedAllocation,
+        progress: &StoredProgress,
+    ) -> Result<(), StoreError> {
         self.create_allocation_directory(assigned.allocation.id)?;
         self.put_progress(assigned.allocation.id, progress)?;
         self.put_assigned(assigned)
     }
 
     fn create_allocation_directory(&self, id: AllocationId) -> Result<PathBuf, StoreError> {
-        let directory = self.allocation(id);
+        let directory = self.allocation_dir(id);
         create_directory(&directory).map(|()| directory)
     }
 
     /// Persists an assignment.
     pub fn put_assigned(&self, assigned: &AssignedAllocation) -> Result<(), StoreError> {
-        write(&self.create_allocation_directory(assigned.allocation.id)?, ASSIGNED, assigned, Durability::Unsynced)
+        write(
+            &self.create_allocation_directory(assigned.allocation.id)?,
+            ASSIGNMENT_FILE,
+            assigned,
+            Durability::Unsynced,
+        )
     }
 
     /// Persists an allocation's progress.
     pub fn put_progress(&self, id: AllocationId, progress: &StoredProgress) -> Result<(), StoreError> {
-        write(&self.allocation(id), PROGRESS, progress, Durability::Unsynced)
+        write(&self.allocation_dir(id), PROGRESS_FILE, progress, Durability::Unsynced)
     }
 
     /// Saves the state of a hook.
     pub fn put_hook_state<T: Serialize>(&self, key: &HookKey, state: &T) -> Result<(), StoreError> {
         let directory = self.hook_directory(key);
         // The allocation's directory is not created here, so a late write cannot bring back a removed allocation.
-        for path in [&self.allocation(key.allocation).join(HOOKS), &directory] {
+        for path in [&self.allocation_dir(key.allocation).join(HOOKS_DIR), &directory] {
             create_directory(path)?;
         }
         write(&directory, key.hook, state, Durability::Unsynced)
@@ -176,57 +185,63 @@ impl Store {
 
     /// No task can be named `alloc`, because the shared directory has that name.
     fn hook_directory(&self, key: &HookKey) -> PathBuf {
-        self.allocation(key.allocation).join(HOOKS).join(key.task.as_deref().unwrap_or("alloc"))
+        self.allocation_dir(key.allocation).join(HOOKS_DIR).join(key.task.as_deref().unwrap_or("alloc"))
     }
 
     /// Persists the dynamic metadata with fsync, because no other copy exists.
-    pub fn put_metadata(&self, changes: &Changes) -> Result<(), StoreError> {
-        write(&self.state_dir, METADATA, changes, Durability::Synced)
+    pub fn put_metadata(&self, changes: &MetadataChanges) -> Result<(), StoreError> {
+        write(&self.state_dir, METADATA_FILE, changes, Durability::Synced)
     }
 
     /// Reads the dynamic metadata.
-    pub fn metadata(&self) -> Result<Changes, StoreError> {
-        Ok(read(&self.state_dir, METADATA)?.unwrap_or_default())
+    pub fn metadata(&self) -> Result<MetadataChanges, StoreError> {
+        Ok(read(&self.state_dir, METADATA_FILE)?.unwrap_or_default())
     }
 
     /// Persists when a server last responded, measured from the boot.
     pub fn put_contact(&self, last_response: std::time::Duration) -> Result<(), StoreError> {
         let last_response = Duration(i64::try_from(last_response.as_nanos()).unwrap_or(i64::MAX));
-        write(&self.state_dir, CONTACT, &StoredContact { boot: boot(), last_response }, Durability::Unsynced)
+        write(
+            &self.state_dir,
+            CONTACT_FILE,
+            &StoredContact { current_boot_id: current_boot_id(), last_response },
+            Durability::Unsynced,
+        )
     }
 
     /// When a server last responded, unless the host has rebooted since.
     pub fn contact(&self) -> Result<Option<std::time::Duration>, StoreError> {
-        let stored = read::<StoredContact>(&self.state_dir, CONTACT)?.filter(|stored| stored.boot == boot());
+        let stored = read::<StoredContact>(&self.state_dir, CONTACT_FILE)?
+            .filter(|stored| stored.current_boot_id == current_boot_id());
         Ok(stored.map(|stored| stored.last_response.to_std()))
     }
 
     /// Whether an allocation has any state here.
-    pub fn has(&self, id: AllocationId) -> bool {
-        self.allocation(id).exists()
+    pub fn contains(&self, id: AllocationId) -> bool {
+        self.allocation_dir(id).exists()
     }
 
     /// Whether this state is older than a directory. False if that is undecidable, as within one clock tick.
     pub fn is_older_than(&self, directory: &Path) -> bool {
-        let created_at = |path: &Path| fs::metadata(path).and_then(|found| found.created());
-        matches!((created_at(&self.root), created_at(directory)), (Ok(state_created), Ok(other)) if state_created < other)
+        let created_at = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.created());
+        matches!((created_at(&self.root), created_at(directory)), (Ok(state_created), Ok(directory_created)) if state_created < directory_created)
     }
 
     /// Removes an allocation's state. The assignment goes first, so that the next agent does not start it again after
     /// an interruption.
     pub fn remove(&self, id: AllocationId) -> Result<(), StoreError> {
-        let directory = self.allocation(id);
-        let is_gone = |removed: io::Result<()>| match removed {
+        let directory = self.allocation_dir(id);
+        let ignore_not_found = |removed: io::Result<()>| match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &directory)(error)),
             _ => Ok(()),
         };
-        is_gone(fs::remove_file(directory.join(ASSIGNED)))?;
-        is_gone(fs::remove_dir_all(&directory))
+        ignore_not_found(fs::remove_file(directory.join(ASSIGNMENT_FILE)))?;
+        ignore_not_found(fs::remove_dir_all(&directory))
     }
 
     /// The tasks that have an executor directory.
-    pub fn executors(&self, id: AllocationId) -> Vec<String> {
-        let entries = fs::read_dir(self.allocation(id).join("tasks"));
+    pub fn tasks_with_executors(&self, id: AllocationId) -> Vec<String> {
+        let entries = fs::read_dir(self.allocation_dir(id).join("tasks"));
         entries.into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
@@ -237,11 +252,11 @@ impl Store {
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocationId>().ok()) else {
                 continue;
             };
-            let mut assigned = read::<AssignedAllocation>(&entry.path(), ASSIGNED)?;
+            let mut assigned = read::<AssignedAllocation>(&entry.path(), ASSIGNMENT_FILE)?;
             if let Some(job) = assigned.as_mut().and_then(|assigned| assigned.job.as_mut()) {
                 deduplicate_job(&mut jobs, job);
             }
-            let progress = read::<StoredProgress>(&entry.path(), PROGRESS)?;
+            let progress = read::<StoredProgress>(&entry.path(), PROGRESS_FILE)?;
             stored.push(match assigned {
                 Some(assigned) if assigned.allocation.id == id => {
                     StoredAllocation::Intact(Box::new(assigned), progress.unwrap_or_default())
@@ -249,40 +264,40 @@ impl Store {
                 _ => StoredAllocation::Corrupt(id),
             });
         }
-        let boot = boot();
-        match read::<String>(&self.state_dir, BOOT)? {
-            Some(before) if before == boot => return Ok(stored),
+        let boot_id = current_boot_id();
+        match read::<String>(&self.state_dir, BOOT_ID_FILE)? {
+            Some(previous) if previous == boot_id => return Ok(stored),
             Some(_) => stored.iter_mut().for_each(StoredAllocation::suspend),
             None => {}
         }
-        if let Err(error) = self.persist_boot_id(&boot, &stored) {
+        if let Err(error) = self.persist_boot_id(&boot_id, &stored) {
             tracing::warn!(%error, "cannot persist the boot ID; the next start of the agent retries");
         }
         Ok(stored)
     }
 
     /// The boot ID is written last, so that an interrupted agent detects the reboot again.
-    fn persist_boot_id(&self, boot: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
+    fn persist_boot_id(&self, boot_id: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
         for stored in stored {
             if let StoredAllocation::Intact(assigned, progress) = stored {
                 self.put_progress(assigned.allocation.id, progress)?;
             }
         }
-        write(&self.state_dir, BOOT, &boot, Durability::Synced)
+        write(&self.state_dir, BOOT_ID_FILE, &boot_id, Durability::Synced)
     }
 }
 
 /// Deduplicates equal jobs. A stored job has only its allocation's group, except in state written by release 0.1.
 fn deduplicate_job(jobs: &mut BTreeMap<(u64, u64, Option<Text>), Arc<Job>>, job: &mut Arc<Job>) {
     let group = job.task_groups.first().map(|group| group.name.clone());
-    let known = jobs.entry((job.create_index, job.version, group)).or_insert_with(|| Arc::clone(job));
-    if known == job {
-        job.clone_from(known);
+    let existing = jobs.entry((job.create_index, job.version, group)).or_insert_with(|| Arc::clone(job));
+    if existing == job {
+        job.clone_from(existing);
     }
 }
 
 /// The kernel's boot ID.
-fn boot() -> String {
+fn current_boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
@@ -293,13 +308,13 @@ fn create_directory(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {
     let path = path.to_owned();
-    move |source| StoreError::System { what, path, source }
+    move |source| StoreError::System { operation, path, source }
 }
 
 fn write<T: Serialize>(directory: &Path, name: &str, value: &T, durability: Durability) -> Result<(), StoreError> {
-    let mut bytes = vec![FORMAT];
+    let mut bytes = vec![FORMAT_VERSION];
     value.serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map())?;
     let path = directory.join(name);
     write_atomic(&path, bytes, 0o600, durability).map_err(io_error("write", &path))
@@ -314,8 +329,8 @@ fn read<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, 
         Err(source) => return Err(io_error("read", &path)(source)),
     };
     match bytes.split_first() {
-        Some((&FORMAT, rest)) => Ok(rmp_serde::from_slice(rest).ok()),
-        Some((&found, _)) if found > FORMAT => Err(StoreError::Newer { path, found }),
+        Some((&FORMAT_VERSION, rest)) => Ok(rmp_serde::from_slice(rest).ok()),
+        Some((&found, _)) if found > FORMAT_VERSION => Err(StoreError::NewerFormat { path, found }),
         _ => Ok(None),
     }
 }
@@ -338,8 +353,8 @@ mod tests {
         let progress = StoredProgress { start_time: Time(7), ..StoredProgress::default() };
         store.put_progress(id, &progress).unwrap();
         let corrupt = AllocationId::from_random([2; 16]);
-        fs::create_dir(store.allocation(corrupt)).unwrap();
-        fs::write(store.allocation(corrupt).join(ASSIGNED), b"").unwrap();
+        fs::create_dir(store.allocation_dir(corrupt)).unwrap();
+        fs::write(store.allocation_dir(corrupt).join(ASSIGNMENT_FILE), b"").unwrap();
         let mut stored = store.restore().unwrap();
         stored.sort_by_key(|stored| matches!(stored, StoredAllocation::Corrupt(_)));
         assert!(
@@ -356,21 +371,21 @@ mod tests {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         let allocation = Allocation { id: AllocationId::from_random([1; 16]), ..Allocation::default() };
-        let directory = store.allocation(allocation.id);
+        let directory = store.allocation_dir(allocation.id);
         let assigned = AssignedAllocation { allocation, job: None };
-        for file in [PROGRESS, ASSIGNED] {
-            let taken = directory.join(file);
-            fs::create_dir_all(&taken).unwrap();
-            assert!(store.begin(&assigned, &StoredProgress::default()).is_err(), "{file}");
-            fs::remove_dir(taken).unwrap();
+        for file in [PROGRESS_FILE, ASSIGNMENT_FILE] {
+            let obstacle = directory.join(file);
+            fs::create_dir_all(&obstacle).unwrap();
+            assert!(store.create_allocation(&assigned, &StoredProgress::default()).is_err(), "{file}");
+            fs::remove_dir(obstacle).unwrap();
             assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Corrupt(_)]), "{file}");
         }
-        store.begin(&assigned, &StoredProgress::default()).unwrap();
+        store.create_allocation(&assigned, &StoredProgress::default()).unwrap();
         assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Intact(..)]));
     }
 
     #[test]
-    fn allocations_of_one_version_of_a_job_share_it_again() {
+    fn restored_allocations_of_one_job_version_share_the_job() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         for (number, version) in [(1, 7), (2, 7), (3, 8)] {
@@ -383,9 +398,9 @@ mod tests {
             StoredAllocation::Intact(assigned, _) => assigned.job.as_ref().unwrap(),
             StoredAllocation::Corrupt(id) => panic!("{id}"),
         });
-        let mut holders: Vec<_> = jobs.map(|job| (job.version, Arc::strong_count(job))).collect();
-        holders.sort_unstable();
-        assert_eq!(holders, [(7, 2), (7, 2), (8, 1)]);
+        let mut reference_counts: Vec<_> = jobs.map(|job| (job.version, Arc::strong_count(job))).collect();
+        reference_counts.sort_unstable();
+        assert_eq!(reference_counts, [(7, 2), (7, 2), (8, 1)]);
     }
 
     #[test]
@@ -412,9 +427,9 @@ mod tests {
             store.put_progress(id, &StoredProgress { tasks, ..StoredProgress::default() }).unwrap();
         }
         assert_eq!(suspended(), [false, false, false]);
-        write(dir.path(), BOOT, &"another", Durability::Unsynced).unwrap();
+        write(dir.path(), BOOT_ID_FILE, &"another", Durability::Unsynced).unwrap();
         // A power loss emptied the progress file.
-        fs::write(store.allocation(AllocationId::from_random([3; 16])).join(PROGRESS), b"").unwrap();
+        fs::write(store.allocation_dir(AllocationId::from_random([3; 16])).join(PROGRESS_FILE), b"").unwrap();
         assert_eq!(suspended(), [false, true, true]);
         assert_eq!(suspended(), [false, true, true], "they stay suspended until a server confirms them");
     }
@@ -424,7 +439,7 @@ mod tests {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         assert!(store.metadata().unwrap().is_empty());
-        let changes = Changes::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
+        let changes = MetadataChanges::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
         store.put_metadata(&changes).unwrap();
         assert_eq!(Store::open(dir.path()).unwrap().metadata().unwrap(), changes);
     }
@@ -437,18 +452,18 @@ mod tests {
         let last_response = std::time::Duration::from_millis(1_234);
         store.put_contact(last_response).unwrap();
         assert_eq!(Store::open(dir.path()).unwrap().contact().unwrap(), Some(last_response));
-        let before = StoredContact { boot: "another".to_owned(), last_response: Duration::from_secs(1) };
-        write(dir.path(), CONTACT, &before, Durability::Unsynced).unwrap();
+        let before = StoredContact { current_boot_id: "another".to_owned(), last_response: Duration::from_secs(1) };
+        write(dir.path(), CONTACT_FILE, &before, Durability::Unsynced).unwrap();
         assert_eq!(store.contact().unwrap(), None);
     }
 
     #[test]
-    fn the_state_of_a_later_release_stops_the_agent() {
+    fn rejects_state_of_a_newer_release() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         let id = AllocationId::from_random([1; 16]);
-        fs::create_dir(store.allocation(id)).unwrap();
-        fs::write(store.allocation(id).join(ASSIGNED), [9, 9]).unwrap();
-        assert!(matches!(store.restore(), Err(StoreError::Newer { found: 9, .. })));
+        fs::create_dir(store.allocation_dir(id)).unwrap();
+        fs::write(store.allocation_dir(id).join(ASSIGNMENT_FILE), [9, 9]).unwrap();
+        assert!(matches!(store.restore(), Err(StoreError::NewerFormat { found: 9, .. })));
     }
 }

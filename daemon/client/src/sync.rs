@@ -8,19 +8,19 @@ use std::time::Duration;
 use nomadd_model::{Node, NodeEvent, NodeStatus};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    AGENT_STOPS, Acknowledged, AllocationUpdate, Connection, Method, NodeAllocationUpdateRequest,
+    AGENT_STOPPING_EVENT, Acknowledged, AllocationUpdate, Connection, Method, NodeAllocationUpdateRequest,
     NodeAllocationUpdateResponse, NodeAllocations, NodeAllocationsRequest, NodeEventsRequest, NodeHeartbeatRequest,
     NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse, RpcError,
 };
 use nomadd_runtime::{Backoff, TaskKind};
 use nomadd_text::error_chain;
 
-use crate::allocation::shared::Message;
+use crate::allocation::shared::RunnerMessage;
 use crate::client::Inner;
 use crate::fingerprint;
 
 /// The first retry comes quickly, because the server may be just starting.
-fn backoff(inner: &Inner, max: Duration) -> Backoff {
+fn new_backoff(inner: &Inner, max: Duration) -> Backoff {
     Backoff::new(Duration::from_millis(5), max).with_jitter(&inner.context.runtime.seeds, 0.25)
 }
 
@@ -36,7 +36,7 @@ const RESEND_SERVICES_DELAY: Duration = Duration::from_secs(10);
 /// How often the time since the last server contact is checked.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first registration waits for the cloud metadata.
-const CLOUD_FINGERPRINT_WAIT: Duration = Duration::from_secs(1);
+const CLOUD_FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for reporting a node event during a shutdown.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -45,55 +45,55 @@ async fn with_timeout<T>(future: impl Future<Output = Result<T, RpcError>>) -> R
 }
 
 /// Resolves when the servers accept another agent as this node.
-pub async fn displaced(inner: &Inner) {
-    let mut registered = inner.registered.subscribe();
+pub async fn wait_until_displaced(inner: &Inner) {
+    let mut registrations = inner.registrations.subscribe();
     // The sender lives as long as the client.
-    drop(registered.wait_for(|count| *count == 0).await);
+    drop(registrations.wait_for(|count| *count == 0).await);
 }
 
 /// Registers the node and sends heartbeats. Registers again when a server does not know the node.
 pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
-    let mut changed = inner.context.metadata.changed();
+    let mut changed = inner.context.metadata.registration_requests();
     // Constraints use cloud attributes to exclude nodes, so these get a moment to arrive before the node is
     // schedulable.
-    let reported = fingerprint::cloud(Arc::clone(&inner.context));
-    let reported = inner.context.runtime.tasks.spawn(TaskKind::Background, reported);
-    drop(tokio::time::timeout(CLOUD_FINGERPRINT_WAIT, reported).await);
+    let cloud_fingerprint = fingerprint::cloud(Arc::clone(&inner.context));
+    let cloud_fingerprint = inner.context.runtime.tasks.spawn(TaskKind::Background, cloud_fingerprint);
+    drop(tokio::time::timeout(CLOUD_FINGERPRINT_TIMEOUT, cloud_fingerprint).await);
     loop {
         changed.mark_unchanged();
         let mut ttl = register(&inner, &*connection).await;
-        inner.registered.send_modify(|count| *count += 1);
+        inner.registrations.send_modify(|count| *count += 1);
         let mut failures = 0_u32;
         loop {
             // Half the TTL, with jitter, so that one lost heartbeat does no harm.
             let interval = ttl / 2;
-            let pause = if failures > 0 { (interval / 4).min(Duration::from_secs(5)) } else { interval };
-            let pause = pause + inner.context.runtime.seeds.jitter(pause / 8);
+            let delay = if failures > 0 { (interval / 4).min(Duration::from_secs(5)) } else { interval };
+            let delay = delay + inner.context.runtime.seeds.jitter(delay / 8);
             // A change of the fingerprint leads to a new registration.
             tokio::select! {
                 _ = changed.changed() => break,
                 () = inner.heartbeat_now.notified() => {}
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
             let request = NodeHeartbeatRequest {
                 node_id: inner.context.identity.id,
                 secret: inner.context.identity.secret,
-                status: inner.status(),
+                status: inner.node_status(),
             };
-            let answer =
+            let response =
                 with_timeout(call::<_, NodeHeartbeatResponse>(&*connection, Method::NodeHeartbeat, &request)).await;
-            match answer {
-                Ok(answer) if answer.unknown => {
+            match response {
+                Ok(response) if response.node_unknown => {
                     tracing::info!("the servers no longer know this node; registering again");
                     break;
                 }
-                Ok(answer) => {
+                Ok(response) => {
                     if failures > 0 {
                         tracing::info!("servers are reachable again");
                     }
                     failures = 0;
-                    inner.contact();
-                    ttl = inner.update_heartbeat_ttl(answer.heartbeat_ttl);
+                    inner.record_contact();
+                    ttl = inner.update_heartbeat_ttl(response.heartbeat_ttl);
                 }
                 Err(error) => {
                     if failures == 0 {
@@ -107,29 +107,29 @@ pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) 
 }
 
 async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
-    let mut backoff = backoff(inner, MAX_REGISTER_BACKOFF);
-    let mut reported = String::new();
+    let mut backoff = new_backoff(inner, MAX_REGISTER_BACKOFF);
+    let mut logged_reason = String::new();
     loop {
-        let node = Node { status: inner.status(), ..(*inner.context.node()).clone() };
+        let node = Node { status: inner.node_status(), ..(*inner.context.node()).clone() };
         let request = NodeRegisterRequest { node, secret: inner.context.identity.secret };
         match with_timeout(call::<_, NodeRegisterResponse>(connection, Method::NodeRegister, &request)).await {
-            Ok(answer) => {
+            Ok(response) => {
                 // Later registrations only update the node's attributes.
-                if *inner.registered.borrow() == 0 {
+                if *inner.registrations.borrow() == 0 {
                     tracing::info!(node_id = %request.node.id, name = %request.node.name, "node registered");
                 }
-                inner.contact();
-                inner.context.updates.observe_batch_number(answer.reported);
-                return inner.update_heartbeat_ttl(answer.heartbeat_ttl);
+                inner.record_contact();
+                inner.context.updates.observe_batch_number(response.last_sequence);
+                return inner.update_heartbeat_ttl(response.heartbeat_ttl);
             }
             Err(error) => {
                 if !error.is_transient() {
                     // Close the streams, so that a server does not mistake them for another agent's.
-                    inner.registered.send_replace(0);
+                    inner.registrations.send_replace(0);
                     let reason = error.to_string();
-                    if reason != reported {
+                    if reason != logged_reason {
                         tracing::error!(%error, "the servers reject this node; retrying");
-                        reported = reason;
+                        logged_reason = reason;
                     }
                 } else if backoff.is_at_max() {
                     tracing::warn!(%error, "cannot register this node; retrying");
@@ -143,18 +143,18 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
 
 /// Keeps the subscription to the node's allocations open, and applies its messages.
 pub async fn alloc_watch_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
-    let mut registered = inner.registered.subscribe();
-    let mut backoff = backoff(&inner, MAX_SUBSCRIBE_BACKOFF);
+    let mut registrations = inner.registrations.subscribe();
+    let mut backoff = new_backoff(&inner, MAX_SUBSCRIBE_BACKOFF);
     loop {
-        if registered.wait_for(|count| *count > 0).await.is_err() {
+        if registrations.wait_for(|count| *count > 0).await.is_err() {
             return;
         }
         let request = NodeAllocationsRequest {
             node_id: inner.context.identity.id,
             secret: inner.context.identity.secret,
-            lean: true,
+            deduplicate_jobs: true,
             address: inner.context.node().http_addr.as_str().into(),
-            known: inner.known(),
+            known_allocations: inner.known_allocations(),
         };
         let opened = match nomadd_rpc::encode(&request) {
             Ok(request) => with_timeout(connection.subscribe(Method::NodeAllocations, request)).await,
@@ -166,7 +166,7 @@ pub async fn alloc_watch_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>
                     match message {
                         Ok(allocations) => {
                             backoff.reset();
-                            inner.contact();
+                            inner.record_contact();
                             inner.apply(allocations);
                         }
                         Err(error) => {
@@ -179,7 +179,7 @@ pub async fn alloc_watch_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>
             Err(error @ RpcError::Refused(_)) => {
                 tracing::debug!(%error, "the servers no longer accept this agent as the node; registering again");
                 // Reset this first; the following registration sets it again.
-                inner.registered.send_replace(0);
+                inner.registrations.send_replace(0);
                 inner.context.metadata.request_registration();
             }
             Err(error) => tracing::debug!(%error, "cannot subscribe to this node's allocations; retrying"),
@@ -202,22 +202,22 @@ pub async fn persist_contact_loop(inner: Arc<Inner>) {
     let mut persisted = Duration::ZERO;
     loop {
         tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
-        let (limits, received) = (inner.with_disconnect_limit(), inner.contact.last());
+        let (limits, last_response) = (inner.allocations_with_disconnect_limit(), inner.contact.last_response_at());
         let Some(shortest) = limits.into_iter().map(|(_, limit)| limit).min() else { continue };
-        if received.saturating_sub(persisted) <= shortest / 10 {
+        if last_response.saturating_sub(persisted) <= shortest / 10 {
             continue;
         }
         let store = inner.context.store.clone();
-        if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(received)).await {
+        if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(last_response)).await {
             tracing::warn!(error = error_chain(&error), "cannot persist the time of the last server contact");
         }
-        persisted = received;
+        persisted = last_response;
     }
 }
 
 /// Reports that this agent is stopping gracefully, so that the servers wait for it.
 pub async fn report_stopping(inner: &Inner, connection: &dyn Connection) {
-    report_event(inner, connection, AGENT_STOPS).await;
+    report_event(inner, connection, AGENT_STOPPING_EVENT).await;
 }
 
 /// Reports a node event, if a server is reachable right now.
@@ -230,43 +230,43 @@ pub async fn report_event(inner: &Inner, connection: &dyn Connection, message: &
     };
     let identity = inner.context.identity;
     let request = NodeEventsRequest { node_id: identity.id, secret: identity.secret, events: vec![event] };
-    let reported = call::<_, Acknowledged>(connection, Method::NodeEvents, &request);
-    if !matches!(tokio::time::timeout(REPORT_TIMEOUT, reported).await, Ok(Ok(_))) {
+    let response = call::<_, Acknowledged>(connection, Method::NodeEvents, &request);
+    if !matches!(tokio::time::timeout(REPORT_TIMEOUT, response).await, Ok(Ok(_))) {
         tracing::debug!(message, "cannot report a node event to the servers");
     }
 }
 
 /// Sends allocation updates to the servers, one batch at a time.
 pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
-    let mut registered = inner.registered.subscribe();
-    let mut backoff = backoff(&inner, MAX_UPDATE_BACKOFF);
+    let mut registrations = inner.registrations.subscribe();
+    let mut backoff = new_backoff(&inner, MAX_UPDATE_BACKOFF);
     loop {
-        if registered.wait_for(|count| *count > 0).await.is_err() {
+        if registrations.wait_for(|count| *count > 0).await.is_err() {
             return;
         }
-        let batch = inner.context.updates.next().await;
+        let batch = inner.context.updates.next_batch().await;
         let request = NodeAllocationUpdateRequest {
             node_id: inner.context.identity.id,
             secret: inner.context.identity.secret,
             updates: batch.updates.clone(),
-            number: inner.context.updates.number(inner.context.runtime.clock.now()),
+            sequence: inner.context.updates.next_batch_number(inner.context.runtime.clock.now()),
         };
         let method = Method::NodeUpdateAllocations;
         match with_timeout(call::<_, NodeAllocationUpdateResponse>(&*connection, method, &request)).await {
-            Ok(answer) if answer.reported > request.number => {
+            Ok(response) if response.last_sequence > request.sequence => {
                 // The servers have a higher batch number from before an agent restart, when the clock was ahead.
-                inner.context.updates.observe_batch_number(answer.reported);
+                inner.context.updates.observe_batch_number(response.last_sequence);
                 inner.context.updates.retry();
-                inner.contact();
+                inner.record_contact();
             }
-            Ok(answer) => {
-                tracing::trace!(index = answer.index, count = batch.updates.len(), "sent allocation updates");
+            Ok(response) => {
+                tracing::trace!(index = response.index, count = batch.updates.len(), "sent allocation updates");
                 backoff.reset();
                 inner.context.updates.acknowledge(&batch);
-                if answer.services_deferred {
+                if response.services_deferred {
                     resend_services_later(&inner, &batch.updates);
                 }
-                inner.contact();
+                inner.record_contact();
             }
             Err(error) => {
                 if !error.is_transient() {
@@ -281,20 +281,22 @@ pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>)
 
 /// Servers store services only once all of them are upgraded. Until then the runners resend theirs at intervals.
 fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
-    let dropped = updates.iter().filter(|update| update.services.as_ref().is_some_and(|all| !all.is_empty()));
-    let runners: Vec<_> = dropped.filter_map(|update| Some(inner.shared(update.id).ok()?.runner.clone())).collect();
+    let deferred =
+        updates.iter().filter(|update| update.services.as_ref().is_some_and(|services| !services.is_empty()));
+    let runners: Vec<_> =
+        deferred.filter_map(|update| Some(inner.shared_alloc(update.id).ok()?.runner.clone())).collect();
     inner.context.runtime.tasks.spawn(TaskKind::Background, async move {
         tokio::time::sleep(RESEND_SERVICES_DELAY).await;
         for runner in runners {
             // An allocation whose runner is gone has no services.
-            drop(runner.send(Message::ResendServices).await);
+            drop(runner.send(RunnerMessage::ResendServices).await);
         }
     });
 }
 
 impl Inner {
     /// The status that the node reports. During a host shutdown it keeps its allocations and accepts no new ones.
-    fn status(&self) -> NodeStatus {
+    fn node_status(&self) -> NodeStatus {
         if self.host_shutdown.load(Ordering::Acquire) { NodeStatus::Initializing } else { NodeStatus::Ready }
     }
 
@@ -306,8 +308,8 @@ impl Inner {
 
     /// Records a response from a server that is in contact with the leader. One that is partitioned together with this
     /// node does not count.
-    pub fn contact(&self) {
+    pub fn record_contact(&self) {
         self.last_contact.store(self.context.runtime.clock.now().0, Ordering::Relaxed);
-        self.contact.renew();
+        self.contact.record_response();
     }
 }

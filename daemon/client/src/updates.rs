@@ -24,23 +24,23 @@ const BATCH_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// At once, because the servers act on it.
-    Now,
+    Immediate,
     /// Within a second, because it is only informational.
-    Soon,
+    Batched,
 }
 
 /// The queue of updates.
 #[derive(Debug, Default)]
-pub struct Updates {
-    waiting: Mutex<Waiting>,
+pub struct UpdateQueue {
+    queued: Mutex<QueueState>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    next: u64,
+struct QueueState {
+    next_sequence: u64,
     /// The number of the newest batch.
-    number: u64,
+    batch_number: u64,
     urgent: bool,
     order: BTreeSet<(u64, AllocationId)>,
     updates: BTreeMap<AllocationId, (u64, AllocationUpdate)>,
@@ -51,101 +51,101 @@ struct Waiting {
 pub struct Batch {
     /// The updates in order.
     pub updates: Vec<AllocationUpdate>,
-    numbers: Vec<(u64, AllocationId)>,
+    sequences: Vec<(u64, AllocationId)>,
 }
 
 /// The size of an update's task events and services, in bytes.
-fn size(update: &AllocationUpdate) -> usize {
+fn encoded_size(update: &AllocationUpdate) -> usize {
     let length = |event: &TaskEvent| event.details().map(|(key, text)| key.len() + text.len()).sum::<usize>();
     let events: usize = update.task_states.values().flat_map(|task| &task.events).map(length).sum();
     let services = update.services.as_ref().and_then(|services| nomadd_rpc::encode(services).ok());
     events + services.map_or(0, |encoded| encoded.len())
 }
 
-impl Updates {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+impl UpdateQueue {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues the newest state of an allocation.
     pub fn put(&self, mut update: AllocationUpdate, urgency: Urgency) {
-        let mut waiting = self.lock();
-        let (id, number) = (update.id, waiting.next);
-        waiting.next += 1;
-        if let Some((earlier, replaced)) = waiting.updates.remove(&id) {
-            waiting.order.remove(&(earlier, id));
+        let mut state = self.lock();
+        let (id, sequence) = (update.id, state.next_sequence);
+        state.next_sequence += 1;
+        if let Some((replaced_sequence, replaced)) = state.updates.remove(&id) {
+            state.order.remove(&(replaced_sequence, id));
             // Services are sent only when they change, so a change that is not acknowledged yet has to stay.
             update.services = update.services.or(replaced.services);
         }
-        waiting.updates.insert(id, (number, update));
-        waiting.order.insert((number, id));
-        waiting.urgent |= urgency == Urgency::Now;
-        drop(waiting);
+        state.updates.insert(id, (sequence, update));
+        state.order.insert((sequence, id));
+        state.urgent |= urgency == Urgency::Immediate;
+        drop(state);
         self.changed.notify_one();
     }
 
     /// Drops the update of an allocation that the servers have deleted.
     pub fn forget(&self, id: AllocationId) {
-        let mut waiting = self.lock();
-        if let Some((number, _)) = waiting.updates.remove(&id) {
-            waiting.order.remove(&(number, id));
+        let mut state = self.lock();
+        if let Some((sequence, _)) = state.updates.remove(&id) {
+            state.order.remove(&(sequence, id));
         }
     }
 
     /// Waits until there is something to send.
-    pub async fn next(&self) -> Batch {
-        let mut timeout = None;
+    pub async fn next_batch(&self) -> Batch {
+        let mut deadline = None;
         loop {
             let changed = self.changed.notified();
-            let (waiting, urgent) = {
-                let waiting = self.lock();
-                (!waiting.order.is_empty(), waiting.urgent)
+            let (queued, urgent) = {
+                let queued = self.lock();
+                (!queued.order.is_empty(), queued.urgent)
             };
-            if waiting && !urgent && timeout.is_none() {
-                timeout = Some(tokio::time::Instant::now() + BATCH_DELAY);
+            if queued && !urgent && deadline.is_none() {
+                deadline = Some(tokio::time::Instant::now() + BATCH_DELAY);
             }
-            let is_due = timeout.is_some_and(|end| end <= tokio::time::Instant::now());
+            let is_due = deadline.is_some_and(|flush_at| flush_at <= tokio::time::Instant::now());
             if (urgent || is_due)
-                && let Some(batch) = self.batch()
+                && let Some(batch) = self.build_batch()
             {
                 return batch;
             }
-            match timeout {
-                Some(end) => tokio::select! {
+            match deadline {
+                Some(flush_at) => tokio::select! {
                     () = changed => {}
-                    () = tokio::time::sleep_until(end) => {}
+                    () = tokio::time::sleep_until(flush_at) => {}
                 },
                 None => changed.await,
             }
         }
     }
 
-    fn batch(&self) -> Option<Batch> {
-        let mut waiting = self.lock();
+    fn build_batch(&self) -> Option<Batch> {
+        let mut state = self.lock();
         let mut bytes = 0;
         let fits = |(_, id): &&(u64, AllocationId)| {
-            let before = bytes;
-            bytes += waiting.updates.get(id).map_or(0, |(_, update)| size(update));
+            let bytes_before = bytes;
+            bytes += state.updates.get(id).map_or(0, |(_, update)| encoded_size(update));
             // The first update is sent whatever its size, or it would block the queue.
-            before == 0 || bytes <= MAX_BATCH_BYTES
+            bytes_before == 0 || bytes <= MAX_BATCH_BYTES
         };
-        let numbers: Vec<_> = waiting.order.iter().take(MAX_BATCH_UPDATES).take_while(fits).copied().collect();
-        waiting.urgent = waiting.order.len() > numbers.len();
-        let updates = numbers.iter().filter_map(|(_, id)| Some(waiting.updates.get(id)?.1.clone())).collect();
-        (!numbers.is_empty()).then_some(Batch { updates, numbers })
+        let sequences: Vec<_> = state.order.iter().take(MAX_BATCH_UPDATES).take_while(fits).copied().collect();
+        state.urgent = state.order.len() > sequences.len();
+        let updates = sequences.iter().filter_map(|(_, id)| Some(state.updates.get(id)?.1.clone())).collect();
+        (!sequences.is_empty()).then_some(Batch { updates, sequences })
     }
 
     /// Records a batch number that the servers have, so that later batches get higher ones.
     pub fn observe_batch_number(&self, number: u64) {
-        let mut waiting = self.lock();
-        waiting.number = waiting.number.max(number);
+        let mut state = self.lock();
+        state.batch_number = state.batch_number.max(number);
     }
 
     /// Returns a batch number higher than all earlier ones. The time keeps it increasing across agent restarts.
-    pub fn number(&self, now: Time) -> u64 {
-        let mut waiting = self.lock();
-        waiting.number = u64::try_from(now.0).unwrap_or(0).max(waiting.number + 1);
-        waiting.number
+    pub fn next_batch_number(&self, now: Time) -> u64 {
+        let mut state = self.lock();
+        state.batch_number = u64::try_from(now.0).unwrap_or(0).max(state.batch_number + 1);
+        state.batch_number
     }
 
     /// Makes the updates of a failed batch due at once.
@@ -155,10 +155,10 @@ impl Updates {
 
     /// Removes acknowledged updates. Those that have changed since stay.
     pub fn acknowledge(&self, batch: &Batch) {
-        let mut waiting = self.lock();
-        for (number, id) in &batch.numbers {
-            if waiting.order.remove(&(*number, *id)) {
-                waiting.updates.remove(id);
+        let mut state = self.lock();
+        for (sequence, id) in &batch.sequences {
+            if state.order.remove(&(*sequence, *id)) {
+                state.updates.remove(id);
             }
         }
     }
@@ -169,7 +169,7 @@ impl Updates {
     }
 
     /// The number of queued updates.
-    pub fn waiting(&self) -> usize {
+    pub fn queued(&self) -> usize {
         self.lock().updates.len()
     }
 }
@@ -184,38 +184,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_state_wins_and_nothing_is_lost_before_it_is_acknowledged() {
-        let updates = Updates::default();
-        updates.put(update(1, ClientStatus::Pending), Urgency::Now);
-        updates.put(update(2, ClientStatus::Pending), Urgency::Now);
-        let first = updates.next().await;
+    async fn keeps_the_newest_update_until_it_is_acknowledged() {
+        let updates = UpdateQueue::default();
+        updates.put(update(1, ClientStatus::Pending), Urgency::Immediate);
+        updates.put(update(2, ClientStatus::Pending), Urgency::Immediate);
+        let first = updates.next_batch().await;
         assert_eq!(first.updates.len(), 2);
-        updates.put(update(1, ClientStatus::Running), Urgency::Now);
+        updates.put(update(1, ClientStatus::Running), Urgency::Immediate);
         // The first batch fails: everything is still there, in the order of the last change.
-        let again = updates.next().await;
-        let seen: Vec<_> = again.updates.iter().map(|update| (update.id, update.client_status)).collect();
+        let second = updates.next_batch().await;
+        let seen: Vec<_> = second.updates.iter().map(|update| (update.id, update.client_status)).collect();
         let id = |id| AllocationId::from_random([id; 16]);
         assert_eq!(seen, [(id(2), ClientStatus::Pending), (id(1), ClientStatus::Running)]);
         // The first batch did arrive after all; later changes must still be sent.
         updates.acknowledge(&first);
         updates.retry();
-        assert_eq!(updates.next().await.updates, [update(1, ClientStatus::Running)]);
-        updates.acknowledge(&again);
-        assert_eq!(updates.waiting(), 0);
+        assert_eq!(updates.next_batch().await.updates, [update(1, ClientStatus::Running)]);
+        updates.acknowledge(&second);
+        assert_eq!(updates.queued(), 0);
     }
 
     #[tokio::test]
-    async fn a_batch_has_only_so_many_bytes_unless_one_update_alone_has_more() {
-        let updates = Updates::default();
+    async fn batch_size_is_limited_except_for_a_single_oversized_update() {
+        let updates = UpdateQueue::default();
         for (id, length) in [(1, 10), (2, 10), (3, MAX_BATCH_BYTES), (4, 2 * MAX_BATCH_BYTES), (5, 10)] {
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1));
-            let events = vec![event.with(detail::DRIVER_ERROR, "x".repeat(length))];
+            let events = vec![event.with_detail(detail::DRIVER_ERROR, "x".repeat(length))];
             let task_states = BTreeMap::from([(Text::from("web"), TaskState { events, ..TaskState::default() })]);
-            updates.put(AllocationUpdate { task_states, ..update(id, ClientStatus::Failed) }, Urgency::Now);
+            updates.put(AllocationUpdate { task_states, ..update(id, ClientStatus::Failed) }, Urgency::Immediate);
         }
         let mut counts = Vec::new();
-        while updates.waiting() > 0 {
-            let batch = updates.next().await;
+        while updates.queued() > 0 {
+            let batch = updates.next_batch().await;
             updates.acknowledge(&batch);
             counts.push(batch.updates.len());
         }
@@ -223,38 +223,42 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_numbered_upwards_whatever_the_clock_does() {
-        let updates = Updates::default();
-        assert_eq!(updates.number(Time(1000)), 1000);
-        assert_eq!(updates.number(Time(10)), 1001, "the clock was set back");
+    fn batch_numbers_increase_when_the_clock_goes_back() {
+        let updates = UpdateQueue::default();
+        assert_eq!(updates.next_batch_number(Time(1000)), 1000);
+        assert_eq!(updates.next_batch_number(Time(10)), 1001, "the clock was set back");
         updates.observe_batch_number(5000);
         updates.observe_batch_number(4000);
-        assert_eq!(updates.number(Time(2000)), 5001, "the servers saw a higher number before the agent restarted");
-        assert_eq!(updates.number(Time(9000)), 9000);
+        assert_eq!(
+            updates.next_batch_number(Time(2000)),
+            5001,
+            "the servers saw a higher number before the agent restarted"
+        );
+        assert_eq!(updates.next_batch_number(Time(9000)), 9000);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_informational_update_waits_for_a_second_or_for_an_urgent_one() {
-        let updates = Updates::default();
+        let updates = UpdateQueue::default();
         let started = tokio::time::Instant::now();
-        updates.put(update(1, ClientStatus::Pending), Urgency::Soon);
-        let batch = updates.next().await;
+        updates.put(update(1, ClientStatus::Pending), Urgency::Batched);
+        let batch = updates.next_batch().await;
         assert_eq!((batch.updates.len(), started.elapsed()), (1, BATCH_DELAY));
         updates.acknowledge(&batch);
-        updates.put(update(1, ClientStatus::Pending), Urgency::Soon);
-        updates.put(update(2, ClientStatus::Running), Urgency::Now);
-        assert_eq!((updates.next().await.updates.len(), started.elapsed()), (2, BATCH_DELAY));
+        updates.put(update(1, ClientStatus::Pending), Urgency::Batched);
+        updates.put(update(2, ClientStatus::Running), Urgency::Immediate);
+        assert_eq!((updates.next_batch().await.updates.len(), started.elapsed()), (2, BATCH_DELAY));
     }
 
     #[tokio::test]
     async fn services_that_are_not_acknowledged_survive_a_later_update() {
-        let updates = Updates::default();
-        updates.put(AllocationUpdate { services: Some(Vec::new()), ..AllocationUpdate::default() }, Urgency::Now);
-        updates.put(AllocationUpdate::default(), Urgency::Now);
-        let batch = updates.next().await;
+        let updates = UpdateQueue::default();
+        updates.put(AllocationUpdate { services: Some(Vec::new()), ..AllocationUpdate::default() }, Urgency::Immediate);
+        updates.put(AllocationUpdate::default(), Urgency::Immediate);
+        let batch = updates.next_batch().await;
         assert_eq!(batch.updates[0].services, Some(Vec::new()));
         updates.acknowledge(&batch);
-        updates.put(AllocationUpdate::default(), Urgency::Now);
-        assert_eq!(updates.next().await.updates[0].services, None);
+        updates.put(AllocationUpdate::default(), Urgency::Immediate);
+        assert_eq!(updates.next_batch().await.updates[0].services, None);
     }
 }

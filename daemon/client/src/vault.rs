@@ -9,7 +9,7 @@ use nomadd_model::Redacted;
 use nomadd_template::{SecretOperation, SecretQuery};
 use serde_json::{Value, json};
 
-pub(crate) use self::lease::{Due, Lease, after};
+pub(crate) use self::lease::{Lease, LeaseAction, saturating_add_duration};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_REASON_CHARS: usize = 300;
@@ -93,7 +93,7 @@ impl Vault {
     }
 
     /// The seal status, which has the version and needs no token.
-    pub(crate) async fn status(&self) -> Result<Value, VaultError> {
+    pub(crate) async fn seal_status(&self) -> Result<Value, VaultError> {
         let response = self.http.send(Request::new(Method::GET, "sys/seal-status", REQUEST_TIMEOUT)).await?;
         serde_json::from_slice(&response.body).map_err(|_| VaultError::Malformed)
     }
@@ -123,8 +123,8 @@ impl Vault {
     /// Runs a request of a template. For a KV engine of version 2, `data/` or `metadata/` is inserted where it is missing.
     pub(crate) async fn query(&self, token: &str, query: &SecretQuery) -> Result<Value, VaultError> {
         let is_list = query.operation == SecretOperation::List;
-        let plain = query.path.split('?').next().unwrap_or_default();
-        let mount = self.kv2_mount(token, plain).await?;
+        let bare_path = query.path.split('?').next().unwrap_or_default();
+        let mount = self.kv2_mount(token, bare_path).await?;
         let infix = if is_list { "metadata" } else { "data" };
         let path = mount.as_ref().map_or_else(|| query.path.clone(), |mount| kv2_path(mount, infix, &query.path));
         let response = match query.operation {
@@ -137,7 +137,7 @@ impl Vault {
         };
         match response {
             Err(VaultError::Status(404, _)) if is_list => Ok(json!({})),
-            Err(VaultError::Status(404, _)) => Err(VaultError::NoSecret(plain.to_owned())),
+            Err(VaultError::Status(404, _)) => Err(VaultError::NoSecret(bare_path.to_owned())),
             other => other,
         }
     }
@@ -170,9 +170,10 @@ impl Vault {
         match response.status {
             200 => parsed.ok_or(VaultError::Malformed),
             204 => Ok(json!({})),
-            status => {
-                Err(VaultError::Status(status, reason(&parsed.unwrap_or_default(), token, &body.unwrap_or_default())))
-            }
+            status => Err(VaultError::Status(
+                status,
+                redacted_errors(&parsed.unwrap_or_default(), token, &body.unwrap_or_default()),
+            )),
         }
     }
 }
@@ -187,7 +188,7 @@ fn kv2_path(mount: &str, infix: &str, path: &str) -> String {
 }
 
 /// Vault's errors in one line. They may quote the request, so its token and values are removed.
-fn reason(response: &Value, token: &str, request: &Value) -> String {
+fn redacted_errors(response: &Value, token: &str, request: &Value) -> String {
     const MIN_SECRET_BYTES: usize = 4;
     let errors: Vec<&str> = response["errors"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let sent = request.get("data").unwrap_or(request).as_object().into_iter().flatten();
@@ -204,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_of_kv_version_2_get_their_infix_once() {
+    fn kv2_paths_get_their_infix_once() {
         for (infix, path, expected) in [
             ("data", "secret/app", "secret/data/app"),
             ("data", "secret/data/app?version=2", "secret/data/app?version=2"),
@@ -217,9 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn errors_do_not_repeat_what_was_sent() {
+    fn errors_redact_request_secrets() {
         let response = json!({"errors": ["1 error occurred:\n\t* role web: bad hunter2 for hvs.abc\n\n"]});
-        let text = reason(&response, "hvs.abc", &json!({"role": "web", "password": "hunter2"}));
+        let text = redacted_errors(&response, "hvs.abc", &json!({"role": "web", "password": "hunter2"}));
         assert_eq!(text, "role web: bad [redacted] for [redacted]");
     }
 }

@@ -8,7 +8,7 @@ use nomadd_runtime::TaskKind;
 
 use crate::client::{Client, Inner};
 use crate::config::HostVolume;
-use crate::fingerprint::{self, PendingVolume, Volumes};
+use crate::fingerprint::{self, PendingVolume, ProbedVolumes};
 
 /// The names of the volumes that a reload changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,16 +32,17 @@ impl Client {
     /// tasks keep their mounts.
     pub async fn reload_host_volumes(&self, volumes: BTreeMap<String, HostVolume>) -> VolumeDiff {
         self.0.context.storage.fingerprint_host_plugins().await;
-        let before = self.0.context.node();
-        let Volumes { mut offered, pending } = fingerprint::volumes(&volumes, &before.host_volumes).await;
+        let previous_node = self.0.context.node();
+        let ProbedVolumes { mut available, pending } =
+            fingerprint::volumes(&volumes, &previous_node.host_volumes).await;
         let (mut diff, mut generation) = (VolumeDiff::default(), 0);
         self.0.context.change_node(|node| {
             // Dynamic host volumes have an ID, and are not part of the configuration.
             for (name, volume) in node.host_volumes.iter().filter(|(_, volume)| !volume.id.is_empty()) {
-                offered.entry(name.clone()).or_insert_with(|| volume.clone());
+                available.entry(name.clone()).or_insert_with(|| volume.clone());
             }
-            diff = VolumeDiff::between(&node.host_volumes, &offered);
-            node.host_volumes = offered;
+            diff = VolumeDiff::between(&node.host_volumes, &available);
+            node.host_volumes = available;
             generation = *self.0.volume_reloads.borrow() + 1;
             self.0.volume_reloads.send_replace(generation);
         });
@@ -82,9 +83,9 @@ mod tests {
 
     #[test]
     fn the_diff_names_changed_and_removed_volumes() {
-        let volumes = |all: &[(&str, &str)]| -> BTreeMap<String, HostVolumeInfo> {
+        let volumes = |entries: &[(&str, &str)]| -> BTreeMap<String, HostVolumeInfo> {
             let info = |path: &str| HostVolumeInfo { path: path.into(), ..HostVolumeInfo::default() };
-            all.iter().map(|(name, path)| ((*name).to_owned(), info(path))).collect()
+            entries.iter().map(|(name, path)| ((*name).to_owned(), info(path))).collect()
         };
         let old = volumes(&[("same", "/a"), ("moved", "/b"), ("gone", "/c")]);
         let diff = VolumeDiff::between(&old, &volumes(&[("same", "/a"), ("moved", "/z"), ("new", "/d")]));

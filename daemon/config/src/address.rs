@@ -20,7 +20,7 @@ pub struct Interface {
     /// Whether it is a loopback.
     pub loopback: bool,
     /// Whether it is a bridge without a physical port, such as a container bridge.
-    pub inner: bool,
+    pub is_virtual_bridge: bool,
 }
 
 /// The interfaces of the host.
@@ -52,7 +52,7 @@ impl InterfaceAddress<'_> {
 }
 
 impl Interfaces {
-    fn all(&self) -> Vec<InterfaceAddress<'_>> {
+    fn all_addresses(&self) -> Vec<InterfaceAddress<'_>> {
         self.0
             .iter()
             .flat_map(|interface| {
@@ -67,16 +67,16 @@ impl Interfaces {
     /// Returns the address to advertise, preferring private addresses and then the default route. If the listener is
     /// `bound` to 0.0.0.0, only IPv4 is considered: after a boot, IPv6 addresses usually appear before DHCP has
     /// completed.
-    pub fn own_address(&self, bound: Option<IpAddr>) -> Option<IpAddr> {
-        let mut found = self.all();
-        found.retain(|InterfaceAddress { interface, address, .. }| {
-            let is_external = interface.default_route || !interface.inner;
+    pub fn advertise_address(&self, bound: Option<IpAddr>) -> Option<IpAddr> {
+        let mut usable = self.all_addresses();
+        usable.retain(|InterfaceAddress { interface, address, .. }| {
+            let is_external = interface.default_route || !interface.is_virtual_bridge;
             let is_bound_family = address.is_ipv4() || bound.is_none_or(|bound| bound.is_ipv6());
             let is_usable = is_bound_family && (is_private(*address) || is_public(*address));
             interface.up && !interface.loopback && is_external && is_usable
         });
-        found.sort_by_key(|found| (!is_private(found.address), found.rank()));
-        found.first().map(|found| found.address)
+        usable.sort_by_key(|usable| (!is_private(usable.address), usable.rank()));
+        usable.first().map(|usable| usable.address)
     }
 }
 
@@ -124,79 +124,87 @@ pub fn resolve(text: &str, interfaces: &Interfaces) -> Result<Vec<IpAddr>, Strin
     parts
         .into_iter()
         .map(|part| {
-            let bare = part.strip_prefix('[').and_then(|part| part.strip_suffix(']')).unwrap_or(part);
-            if bare == "localhost" {
+            let unbracketed = part.strip_prefix('[').and_then(|part| part.strip_suffix(']')).unwrap_or(part);
+            if unbracketed == "localhost" {
                 return Ok(IpAddr::from([127, 0, 0, 1]));
             }
-            bare.parse().map_err(|_| format!("{part:?} is not an IP address"))
+            unbracketed.parse().map_err(|_| format!("{part:?} is not an IP address"))
         })
         .collect()
 }
 
 /// Evaluates the inside of one template: functions joined by `|`.
 fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, String> {
-    let mut found: Option<Vec<InterfaceAddress<'_>>> = None;
-    let mut texts: Option<Vec<String>> = None;
-    for words in parse_pipeline(template)? {
-        let Some((name, arguments)) = words.split_first() else {
+    let mut selected: Option<Vec<InterfaceAddress<'_>>> = None;
+    let mut output: Option<Vec<String>> = None;
+    for stage in parse_pipeline(template)? {
+        let Some((name, arguments)) = stage.split_first() else {
             return Err(format!("an empty stage in the template {template:?}"));
         };
         let argument = |index: usize| {
             arguments.get(index).map(String::as_str).ok_or_else(|| format!("{name} needs another argument"))
         };
-        let all = || interfaces.all();
+        let all_addresses = || interfaces.all_addresses();
         let ranked_addresses = |keep: &dyn Fn(&InterfaceAddress<'_>) -> bool| {
-            let mut addresses: Vec<_> = all().into_iter().filter(|found| keep(found)).collect();
+            let mut addresses: Vec<_> = all_addresses().into_iter().filter(|selected| keep(selected)).collect();
             addresses.sort_by_key(InterfaceAddress::rank);
-            addresses.into_iter().map(|found| found.address.to_string()).collect::<Vec<_>>()
+            addresses.into_iter().map(|selected| selected.address.to_string()).collect::<Vec<_>>()
         };
         match name.as_str() {
-            "GetAllInterfaces" => found = Some(all()),
+            "GetAllInterfaces" => selected = Some(all_addresses()),
             "GetDefaultInterfaces" => {
-                found = Some(all().into_iter().filter(|found| found.interface.default_route).collect())
+                selected =
+                    Some(all_addresses().into_iter().filter(|selected| selected.interface.default_route).collect())
             }
             "GetPrivateInterfaces" => {
-                found = Some(all().into_iter().filter(|found| is_private(found.address)).collect())
+                selected = Some(all_addresses().into_iter().filter(|selected| is_private(selected.address)).collect())
             }
-            "GetPublicInterfaces" => found = Some(all().into_iter().filter(|found| is_public(found.address)).collect()),
+            "GetPublicInterfaces" => {
+                selected = Some(all_addresses().into_iter().filter(|selected| is_public(selected.address)).collect())
+            }
             "GetPrivateIP" => {
-                texts = Some(
-                    ranked_addresses(&|found| is_private(found.address) && !found.interface.loopback)
+                output = Some(
+                    ranked_addresses(&|selected| is_private(selected.address) && !selected.interface.loopback)
                         .into_iter()
                         .take(1)
                         .collect(),
                 )
             }
-            "GetPrivateIPs" => texts = Some(ranked_addresses(&|found| is_private(found.address))),
+            "GetPrivateIPs" => output = Some(ranked_addresses(&|selected| is_private(selected.address))),
             "GetPublicIP" => {
-                texts = Some(ranked_addresses(&|found| is_public(found.address)).into_iter().take(1).collect())
+                output = Some(ranked_addresses(&|selected| is_public(selected.address)).into_iter().take(1).collect())
             }
-            "GetPublicIPs" => texts = Some(ranked_addresses(&|found| is_public(found.address))),
+            "GetPublicIPs" => output = Some(ranked_addresses(&|selected| is_public(selected.address))),
             "GetInterfaceIP" | "GetInterfaceIPs" => {
-                let wanted = argument(0)?;
-                if !interfaces.0.iter().any(|interface| interface.name == wanted) {
-                    let known: Vec<&str> = interfaces.0.iter().map(|interface| interface.name.as_str()).collect();
-                    return Err(format!("this host has no interface {wanted:?}; it has {}", known.join(", ")));
+                let interface_name = argument(0)?;
+                if !interfaces.0.iter().any(|interface| interface.name == interface_name) {
+                    let available: Vec<&str> = interfaces.0.iter().map(|interface| interface.name.as_str()).collect();
+                    return Err(format!(
+                        "this host has no interface {interface_name:?}; it has {}",
+                        available.join(", ")
+                    ));
                 }
-                let mut candidates: Vec<_> = all().into_iter().filter(|found| found.interface.name == wanted).collect();
+                let mut candidates: Vec<_> =
+                    all_addresses().into_iter().filter(|selected| selected.interface.name == interface_name).collect();
                 candidates.sort_by_key(InterfaceAddress::rank);
                 let count = if name == "GetInterfaceIP" { 1 } else { candidates.len() };
-                texts = Some(candidates.into_iter().take(count).map(|found| found.address.to_string()).collect());
+                output =
+                    Some(candidates.into_iter().take(count).map(|selected| selected.address.to_string()).collect());
             }
             "include" | "exclude" => {
                 let (attribute, value) = (argument(0)?.to_ascii_lowercase(), argument(1)?.to_owned());
-                let list = found.take().ok_or_else(|| format!("{name} needs a list of interfaces before it"))?;
-                let mut kept = Vec::new();
+                let list = selected.take().ok_or_else(|| format!("{name} needs a list of interfaces before it"))?;
+                let mut retained = Vec::new();
                 for item in list {
-                    if matches(&item, &attribute, &value)? == (name == "include") {
-                        kept.push(item);
+                    if matches_selector(&item, &attribute, &value)? == (name == "include") {
+                        retained.push(item);
                     }
                 }
-                found = Some(kept);
+                selected = Some(retained);
             }
             "sort" => {
                 let sort_key = argument(0)?;
-                let mut list = found.take().ok_or("sort needs a list of interfaces before it")?;
+                let mut list = selected.take().ok_or("sort needs a list of interfaces before it")?;
                 let (key, descending) =
                     sort_key.strip_prefix('-').map_or((sort_key.trim_start_matches('+'), false), |key| (key, true));
                 match key {
@@ -215,30 +223,37 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                 if descending {
                     list.reverse();
                 }
-                found = Some(list);
+                selected = Some(list);
             }
             "limit" => {
                 let count: usize = argument(0)?.parse().map_err(|_| "limit needs a number".to_owned())?;
-                found = Some(
-                    found.take().ok_or("limit needs a list of interfaces before it")?.into_iter().take(count).collect(),
+                selected = Some(
+                    selected
+                        .take()
+                        .ok_or("limit needs a list of interfaces before it")?
+                        .into_iter()
+                        .take(count)
+                        .collect(),
                 );
             }
             "unique" => {
                 argument(0)?;
-                let mut list = found.take().ok_or("unique needs a list of interfaces before it")?;
+                let mut list = selected.take().ok_or("unique needs a list of interfaces before it")?;
                 list.dedup_by_key(|item| item.address);
-                found = Some(list);
+                selected = Some(list);
             }
             "attr" => {
                 let attribute = argument(0)?;
-                let list = found.take().ok_or("attr needs a list of interfaces before it")?;
-                texts = Some(list.first().map(|item| value(item, attribute)).transpose()?.into_iter().collect());
+                let list = selected.take().ok_or("attr needs a list of interfaces before it")?;
+                output =
+                    Some(list.first().map(|item| attribute_value(item, attribute)).transpose()?.into_iter().collect());
             }
             "join" => {
                 let (attribute, separator) = (argument(0)?, argument(1)?);
-                let list = found.take().ok_or("join needs a list of interfaces before it")?;
-                let values: Vec<String> = list.iter().map(|item| value(item, attribute)).collect::<Result<_, _>>()?;
-                texts = Some(vec![values.join(separator)]);
+                let list = selected.take().ok_or("join needs a list of interfaces before it")?;
+                let values: Vec<String> =
+                    list.iter().map(|item| attribute_value(item, attribute)).collect::<Result<_, _>>()?;
+                output = Some(vec![values.join(separator)]);
             }
             "math" => {
                 let (attribute, amount) = (argument(0)?, argument(1)?);
@@ -247,7 +262,7 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                 }
                 let step: i64 =
                     amount.parse().map_err(|_| format!("math needs a number such as \"+1\", not {amount:?}"))?;
-                let mut list = found.take().ok_or("math needs a list of interfaces before it")?;
+                let mut list = selected.take().ok_or("math needs a list of interfaces before it")?;
                 for item in &mut list {
                     if let IpAddr::V4(v4) = item.address {
                         let shifted = i64::from(u32::from(v4)).saturating_add(step).clamp(0, i64::from(u32::MAX));
@@ -255,7 +270,7 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                             IpAddr::from(std::net::Ipv4Addr::from(u32::try_from(shifted).unwrap_or(u32::MAX)));
                     }
                 }
-                found = Some(list);
+                selected = Some(list);
             }
             other => {
                 return Err(format!(
@@ -264,14 +279,14 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
             }
         }
     }
-    match (texts, found) {
-        (Some(texts), _) => Ok(texts.join(" ")),
+    match (output, selected) {
+        (Some(output), _) => Ok(output.join(" ")),
         (None, Some(list)) => Ok(list.iter().map(|item| item.address.to_string()).collect::<Vec<_>>().join(" ")),
         (None, None) => Err(format!("the template {template:?} produces no value")),
     }
 }
 
-fn value(item: &InterfaceAddress<'_>, attribute: &str) -> Result<String, String> {
+fn attribute_value(item: &InterfaceAddress<'_>, attribute: &str) -> Result<String, String> {
     match attribute {
         "address" => Ok(item.address.to_string()),
         "name" => Ok(item.interface.name.clone()),
@@ -281,14 +296,15 @@ fn value(item: &InterfaceAddress<'_>, attribute: &str) -> Result<String, String>
     }
 }
 
-fn matches(item: &InterfaceAddress<'_>, attribute: &str, wanted: &str) -> Result<bool, String> {
+fn matches_selector(item: &InterfaceAddress<'_>, attribute: &str, selector_value: &str) -> Result<bool, String> {
     let matches_pattern = |text: &str| {
-        let pattern = Regex::new(wanted).map_err(|_| format!("{wanted:?} is not a valid regular expression"))?;
+        let pattern =
+            Regex::new(selector_value).map_err(|_| format!("{selector_value:?} is not a valid regular expression"))?;
         Ok::<_, String>(pattern.is_match(text))
     };
     Ok(match attribute {
         "name" => matches_pattern(&item.interface.name)?,
-        "type" => match wanted.to_ascii_lowercase().as_str() {
+        "type" => match selector_value.to_ascii_lowercase().as_str() {
             "ipv4" | "v4" => item.address.is_ipv4(),
             "ipv6" | "v6" => item.address.is_ipv6(),
             "ip" => true,
@@ -296,25 +312,25 @@ fn matches(item: &InterfaceAddress<'_>, attribute: &str, wanted: &str) -> Result
         },
         "address" => matches_pattern(&item.address.to_string())?,
         "network" => {
-            let (base, length) = wanted
+            let (base, length) = selector_value
                 .split_once('/')
-                .ok_or_else(|| format!("a network such as 10.0.0.0/8 is expected, not {wanted:?}"))?;
-            let base: IpAddr = base.parse().map_err(|_| format!("{wanted:?} is not a valid CIDR range"))?;
-            let length: u8 = length.parse().map_err(|_| format!("{wanted:?} is not a valid CIDR range"))?;
+                .ok_or_else(|| format!("a network such as 10.0.0.0/8 is expected, not {selector_value:?}"))?;
+            let base: IpAddr = base.parse().map_err(|_| format!("{selector_value:?} is not a valid CIDR range"))?;
+            let length: u8 = length.parse().map_err(|_| format!("{selector_value:?} is not a valid CIDR range"))?;
             network_contains(item.address, base, length)
         }
-        "flags" | "flag" => wanted.split('|').all(|flag| match flag {
+        "flags" | "flag" => selector_value.split('|').all(|flag| match flag {
             "up" => item.interface.up,
             "loopback" => item.interface.loopback,
             "forwardable" => !item.interface.loopback && !matches!(item.address, IpAddr::V4(v4) if v4.is_link_local()),
             _ => false,
         }),
-        "rfc" => match wanted {
+        "rfc" => match selector_value {
             "1918" => matches!(item.address, IpAddr::V4(v4) if v4.is_private()),
             "6890" => !is_public(item.address),
             other => return Err(format!("rfc must be 1918 or 6890, not {other:?}")),
         },
-        "size" => item.prefix.to_string() == wanted,
+        "size" => item.prefix.to_string() == selector_value,
         other => {
             return Err(format!("unknown selector {other:?}; use name, type, address, network, flags, rfc or size"));
         }
@@ -346,12 +362,12 @@ fn parse_pipeline(template: &str) -> Result<Vec<Vec<String>>, String> {
             rest = rest[1..].trim_start();
             continue;
         }
-        let (word, after) = match first {
+        let (token, after) = match first {
             '"' | '`' => rest[1..].split_once(first).ok_or_else(|| format!("a quote is not closed in {template:?}"))?,
             _ => rest.split_at(rest.find(|c: char| c.is_whitespace() || c == '|').unwrap_or(rest.len())),
         };
         if let Some(stage) = stages.last_mut() {
-            stage.push(word.to_owned());
+            stage.push(token.to_owned());
         }
         rest = after.trim_start();
     }

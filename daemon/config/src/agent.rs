@@ -128,13 +128,13 @@ pub struct Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// How many HTTP connections one address may have; 0 is no limit.
-    pub http_connections: usize,
+    pub http_max_conns_per_client: usize,
     /// The timeout of an HTTPS handshake.
-    pub https_handshake: Duration,
+    pub https_handshake_timeout: Duration,
     /// How many RPC connections one address may have; 0 is no limit.
-    pub rpc_connections: usize,
+    pub rpc_max_conns_per_client: usize,
     /// The timeout of an RPC handshake.
-    pub rpc_handshake: Duration,
+    pub rpc_handshake_timeout: Duration,
 }
 
 /// Ports by listener.
@@ -462,7 +462,7 @@ pub struct ClientNetwork {
     /// Whether an allocation can reach itself through its host port.
     pub hairpin: bool,
     /// Whether ports of the default host network are mapped on all of the host's addresses.
-    pub wildcard: bool,
+    pub bind_wildcard: bool,
 }
 
 /// The `client.reserved` block: resources that tasks cannot use.

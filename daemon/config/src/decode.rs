@@ -19,8 +19,8 @@ use serde_json::Value;
 use crate::address::{self, Interfaces};
 use crate::agent::*;
 use crate::files::Source;
-use crate::merge::{Findings, check, overlay};
-use crate::problem::{Position, Problem, Problems, Warning};
+use crate::merge::{Diagnostics, check, overlay};
+use crate::problem::{DataError, Position, Problems, Warning};
 use crate::raw::RawConfig;
 use crate::schema::AGENT;
 use crate::tree::{self, Entry, Node};
@@ -33,41 +33,41 @@ pub struct Loaded {
     /// Unknown keys, keys without effect and suspicious values.
     pub warnings: Vec<Warning>,
     /// The merged keys before decoding, for comparison on reload.
-    pub written: RawConfig,
+    pub raw: RawConfig,
 }
 
 /// Merges the defaults, `sources` and `flags`, in that order, and decodes the result. Each flag is an HCL fragment such
 /// as `log_level = "DEBUG"`.
 pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Interfaces) -> Result<Loaded, Problems> {
-    let mut findings = Findings::default();
+    let mut diagnostics = Diagnostics::default();
     let mut merged = BTreeMap::new();
     let flags: Vec<Source> =
         flags.iter().map(|text| Source { name: "command line".to_owned(), text: text.clone() }).collect();
     for source in sources.iter().chain(&flags) {
         match tree::parse(&source.name, &source.text) {
             Ok(mut entries) => {
-                check("", &mut entries, AGENT, &mut findings);
-                overlay(&mut merged, entries, &mut findings.warnings);
+                check("", &mut entries, AGENT, &mut diagnostics);
+                overlay(&mut merged, entries, &mut diagnostics.warnings);
             }
-            Err(problem) => findings.problems.push(problem),
+            Err(problem) => diagnostics.problems.push(problem),
         }
     }
-    let mut decoder = Decoder { problems: findings.problems, warnings: findings.warnings };
+    let mut decoder = Decoder { problems: diagnostics.problems, warnings: diagnostics.warnings };
     let config = decoder.config(mode, &merged, sources, interfaces);
     decoder.check_values(Block(Some(&merged)), &config);
-    decoder.warn_of_ineffective_keys(Block(Some(&merged)), &config);
+    decoder.warn_about_ineffective_keys(Block(Some(&merged)), &config);
     if decoder.problems.is_empty() {
-        return Ok(Loaded { config, warnings: decoder.warnings, written: RawConfig(merged) });
+        return Ok(Loaded { config, warnings: decoder.warnings, raw: RawConfig(merged) });
     }
     // A misspelt key may be the cause of the errors, so the warnings are reported with them.
     let warnings = decoder.warnings.into_iter();
     let warnings =
-        warnings.map(|Warning { position, message }| Problem { position, message: format!("warning: {message}") });
+        warnings.map(|Warning { position, message }| DataError { position, message: format!("warning: {message}") });
     Err(Problems(decoder.problems.into_iter().chain(warnings).collect()))
 }
 
 struct Decoder {
-    problems: Vec<Problem>,
+    problems: Vec<DataError>,
     warnings: Vec<Warning>,
 }
 
@@ -117,12 +117,12 @@ impl<'a> Block<'a> {
             )
             .collect()
     }
-    fn texts(self, key: &str) -> Vec<String> {
+    fn strings(self, key: &str) -> Vec<String> {
         let Some(Node::List(list)) = self.entry(key).map(|entry| &entry.node) else { return Vec::new() };
         let text = |item: &Entry| if let Node::Text(text) = &item.node { Some(text.clone()) } else { None };
         list.iter().filter_map(text).collect()
     }
-    fn named(self, key: &str) -> impl Iterator<Item = (&'a String, Block<'a>)> {
+    fn labeled_blocks(self, key: &str) -> impl Iterator<Item = (&'a String, Block<'a>)> {
         self.block(key)
             .0
             .into_iter()
@@ -144,7 +144,7 @@ const fn seconds(count: i64) -> Duration {
 
 impl Decoder {
     fn error(&mut self, position: Position, message: String) {
-        self.problems.push(Problem { position, message });
+        self.problems.push(DataError { position, message });
     }
 
     fn warn(&mut self, position: Position, message: String) {
@@ -164,9 +164,11 @@ impl Decoder {
     fn port(&mut self, block: Block<'_>, key: &str, default: u16) -> u16 {
         u16::try_from(self.integer(block, key, i64::from(default), 0..=MAX_PORT)).unwrap_or(default)
     }
-    fn one_of(&mut self, block: Block<'_>, key: &str, known: &[&str]) {
-        if let Some(text) = block.text(key).filter(|text| !known.iter().any(|known| known.eq_ignore_ascii_case(text))) {
-            self.error(block.position(key), format!("{key:?} must be one of {}, not {text:?}", known.join(", ")));
+    fn check_one_of(&mut self, block: Block<'_>, key: &str, allowed: &[&str]) {
+        if let Some(text) =
+            block.text(key).filter(|text| !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(text)))
+        {
+            self.error(block.position(key), format!("{key:?} must be one of {}, not {text:?}", allowed.join(", ")));
         }
     }
 
@@ -177,20 +179,20 @@ impl Decoder {
         sources: &[Source],
         interfaces: &Interfaces,
     ) -> Config {
-        let top = Block(Some(merged));
+        let root = Block(Some(merged));
         let development = mode == Mode::Development;
-        self.one_of(top, "log_level", &["TRACE", "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "ERR"]);
-        let ports = top.block("ports");
+        self.check_one_of(root, "log_level", &["TRACE", "DEBUG", "INFO", "WARN", "WARNING", "ERROR", "ERR"]);
+        let ports = root.block("ports");
         let ports = Ports {
             http: self.port(ports, "http", 4646),
             rpc: self.port(ports, "rpc", 4647),
             serf: self.port(ports, "serf", 4648),
             gossip: ports.entry("gossip").map(|_| self.port(ports, "gossip", 0)),
         };
-        let bind_text = top.text_or("bind_addr", if development { "127.0.0.1" } else { "0.0.0.0" });
-        let bind = self.addresses(top, "bind_addr", &bind_text, interfaces);
+        let bind_text = root.text_or("bind_addr", if development { "127.0.0.1" } else { "0.0.0.0" });
+        let bind = self.addresses(root, "bind_addr", &bind_text, interfaces);
         let bind_addr = bind.first().map_or(bind_text.clone(), ToString::to_string);
-        let addresses = top.block("addresses");
+        let addresses = root.block("addresses");
         let http = match addresses.text("http") {
             Some(text) => self.addresses(addresses, "http", text, interfaces),
             None => bind.clone(),
@@ -204,31 +206,34 @@ impl Decoder {
             Some(text) => self.addresses(addresses, "serf", text, interfaces),
             None => bind,
         };
-        let advertise = top.block("advertise");
+        let advertise = root.block("advertise");
         // A server must not advertise 127.0.0.1, because its peers would dial themselves. A client is never dialled and
         // must start without a network.
-        let is_server = top.block("server").flag("enabled", false) && !development;
-        let local = (!is_server).then(|| interfaces.own_address(None).unwrap_or(IpAddr::from([127, 0, 0, 1])));
+        let is_server = root.block("server").flag("enabled", false) && !development;
+        let client_fallback =
+            (!is_server).then(|| interfaces.advertise_address(None).unwrap_or(IpAddr::from([127, 0, 0, 1])));
         let or_host_address = |bound: Option<IpAddr>| {
-            bound.filter(|address| !address.is_unspecified()).or_else(|| interfaces.own_address(bound).or(local))
+            bound
+                .filter(|address| !address.is_unspecified())
+                .or_else(|| interfaces.advertise_address(bound).or(client_fallback))
         };
         let bound = or_host_address(http.first().map(SocketAddr::ip));
-        let advertise_http = self.advertised(advertise, "http", bound, ports.http, interfaces);
+        let advertise_http = self.advertise_address(advertise, "http", bound, ports.http, interfaces);
         let advertise_rpc =
-            self.advertised(advertise, "rpc", or_host_address(rpc.first().copied()), ports.rpc, interfaces);
+            self.advertise_address(advertise, "rpc", or_host_address(rpc.first().copied()), ports.rpc, interfaces);
         let advertise_serf =
-            self.advertised(advertise, "serf", or_host_address(serf.first().copied()), ports.serf, interfaces);
+            self.advertise_address(advertise, "serf", or_host_address(serf.first().copied()), ports.serf, interfaces);
         let with_port =
             |addresses: Vec<IpAddr>, port| addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
         let (rpc, serf): (Vec<SocketAddr>, Vec<SocketAddr>) = (with_port(rpc, ports.rpc), with_port(serf, ports.serf));
-        let tls = self.tls(top.block("tls"));
-        let autopilot = self.autopilot(top.block("autopilot"));
-        let server = self.server(top.block("server"), development);
-        let client = self.client(top.block("client"), development, interfaces);
-        let data_dir = top.path("data_dir");
+        let tls = self.tls(root.block("tls"));
+        let autopilot = self.autopilot(root.block("autopilot"));
+        let server = self.server(root.block("server"), development);
+        let client = self.client(root.block("client"), development, interfaces);
+        let data_dir = root.path("data_dir");
         if let Some(path) = data_dir.as_deref().filter(|path| !path.is_absolute()) {
             self.error(
-                top.position("data_dir"),
+                root.position("data_dir"),
                 format!("\"data_dir\" must be an absolute path, not {:?}", path.display().to_string()),
             );
         }
@@ -245,31 +250,31 @@ impl Decoder {
             );
         }
         for (key, text) in
-            [("region", top.text("region")), ("datacenter", top.text("datacenter")), ("name", top.text("name"))]
+            [("region", root.text("region")), ("datacenter", root.text("datacenter")), ("name", root.text("name"))]
         {
             if let Some(text) = text.filter(|text| text.contains(|c: char| c.is_whitespace() || c == '\0' || c == '/'))
             {
-                self.error(top.position(key), format!("{key:?} must not contain spaces or slashes: {text:?}"));
+                self.error(root.position(key), format!("{key:?} must not contain spaces or slashes: {text:?}"));
             }
         }
-        let telemetry = top.block("telemetry");
+        let telemetry = root.block("telemetry");
         Config {
             mode,
-            region: top.text_or("region", "global"),
-            datacenter: top.text_or("datacenter", "dc1"),
-            name: top.text_or("name", ""),
-            plugin_dir: top.path("plugin_dir").or_else(|| data_dir.as_ref().map(|dir| dir.join("plugins"))),
+            region: root.text_or("region", "global"),
+            datacenter: root.text_or("datacenter", "dc1"),
+            name: root.text_or("name", ""),
+            plugin_dir: root.path("plugin_dir").or_else(|| data_dir.as_ref().map(|dir| dir.join("plugins"))),
             data_dir,
             log: Log {
-                level: top.text_or("log_level", if development { "DEBUG" } else { "INFO" }).to_ascii_uppercase(),
-                json: top.flag("log_json", false),
-                file: top.path("log_file"),
-                rotate_duration: top.duration(
+                level: root.text_or("log_level", if development { "DEBUG" } else { "INFO" }).to_ascii_uppercase(),
+                json: root.flag("log_json", false),
+                file: root.path("log_file"),
+                rotate_duration: root.duration(
                     "log_rotate_duration",
-                    if top.text("log_file").is_some() { seconds(86_400) } else { Duration(0) },
+                    if root.text("log_file").is_some() { seconds(86_400) } else { Duration(0) },
                 ),
-                rotate_bytes: self.integer(top, "log_rotate_bytes", 0, 0..=i64::MAX).unsigned_abs(),
-                rotate_max_files: self.integer(top, "log_rotate_max_files", 0, 0..=100_000) as usize,
+                rotate_bytes: self.integer(root, "log_rotate_bytes", 0, 0..=i64::MAX).unsigned_abs(),
+                rotate_max_files: self.integer(root, "log_rotate_max_files", 0, 0..=100_000) as usize,
             },
             bind_addr,
             ports,
@@ -281,11 +286,11 @@ impl Decoder {
             advertise_serf,
             tls,
             autopilot,
-            enable_debug: top.flag("enable_debug", false) || development,
-            leave_on_interrupt: top.flag("leave_on_interrupt", false),
-            leave_on_terminate: top.flag("leave_on_terminate", false),
-            response_headers: top.map("http_api_response_headers"),
-            limits: self.limits(top.block("limits")),
+            enable_debug: root.flag("enable_debug", false) || development,
+            leave_on_interrupt: root.flag("leave_on_interrupt", false),
+            leave_on_terminate: root.flag("leave_on_terminate", false),
+            response_headers: root.map("http_api_response_headers"),
+            limits: self.limits(root.block("limits")),
             telemetry: Telemetry {
                 prometheus_metrics: telemetry.flag("prometheus_metrics", false) || development,
                 collection_interval: telemetry.duration("collection_interval", seconds(1)),
@@ -294,13 +299,13 @@ impl Decoder {
             },
             server,
             client,
-            discovery: self.discovery(top),
-            acl: self.acl(top.block("acl")),
-            ui: self.ui(top.block("ui")),
-            vaults: top.named("vault").map(|(name, block)| (name.clone(), self.vault(block))).collect(),
-            consul: self.consul(top.block("consul").block("default"), interfaces),
-            plugins: top
-                .named("plugin")
+            discovery: self.discovery(root),
+            acl: self.acl(root.block("acl")),
+            ui: self.ui(root.block("ui")),
+            vaults: root.labeled_blocks("vault").map(|(name, block)| (name.clone(), self.vault(block))).collect(),
+            consul: self.consul(root.block("consul").block("default"), interfaces),
+            plugins: root
+                .labeled_blocks("plugin")
                 .map(|(name, block)| {
                     (name.clone(), block.entry("config").map_or(Value::Null, |entry| to_json(&entry.node)))
                 })
@@ -320,7 +325,7 @@ impl Decoder {
     }
 
     /// Returns the configured advertise address, or else `fallback` with `port`.
-    fn advertised(
+    fn advertise_address(
         &mut self,
         block: Block<'_>,
         key: &str,
@@ -333,8 +338,10 @@ impl Decoder {
             if fallback.is_none() {
                 self.error(
                     block.position(key),
-                    format!("\"advertise.{key}\": this host has no routable address. Defaulting advertise to localhost \
-                         is unsafe, please set advertise manually"),
+                    format!(
+                        "\"advertise.{key}\": this host has no routable address. Defaulting advertise to localhost \
+                         is unsafe, please set advertise manually"
+                    ),
                 );
             }
             return fallback.map(|address| SocketAddr::new(address, port).to_string()).unwrap_or_default();

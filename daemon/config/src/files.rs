@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::problem::{Position, Problem};
+use crate::problem::{DataError, Position};
 use crate::tree::MAX_FILE_BYTES;
 
 /// A configuration file as text.
@@ -18,24 +18,24 @@ pub struct Source {
 }
 
 /// Reads files and directories in the given order.
-pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, Problem> {
+pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, DataError> {
     let mut sources = Vec::new();
     for path in paths {
         let read_error =
-            |error: io::Error| problem(path, format!("cannot be read: {}", nomadd_text::error_chain(&error)));
+            |error: io::Error| file_problem(path, format!("cannot be read: {}", nomadd_text::error_chain(&error)));
         if fs::metadata(path).map_err(read_error)?.is_dir() {
             let mut config_files: Vec<PathBuf> = fs::read_dir(path)
                 .map_err(read_error)?
                 .flatten()
                 .map(|entry| entry.path())
-                .filter(|path| is_configuration(path) && path.is_file())
+                .filter(|path| is_config_file(path) && path.is_file())
                 .collect();
             config_files.sort();
             for path in config_files {
-                sources.push(read_one(&path)?);
+                sources.push(read_file(&path)?);
             }
         } else {
-            sources.push(read_one(path)?);
+            sources.push(read_file(path)?);
         }
     }
     Ok(sources)
@@ -46,19 +46,19 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-fn is_configuration(path: &Path) -> bool {
+fn is_config_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     !nomadd_fs::is_editor_or_os_file(path) && (name.ends_with(".hcl") || name.ends_with(".json"))
 }
 
-fn read_one(path: &Path) -> Result<Source, Problem> {
+fn read_file(path: &Path) -> Result<Source, DataError> {
     let text = nomadd_fs::read_text(path, MAX_FILE_BYTES as u64)
-        .map_err(|error| problem(path, format!("cannot be read: {}", error.kind)))?;
+        .map_err(|error| file_problem(path, format!("cannot be read: {}", error.kind)))?;
     Ok(Source { name: path.display().to_string(), text })
 }
 
-fn problem(path: &Path, message: String) -> Problem {
-    Problem { position: Position { file: path.display().to_string(), line: 0, column: 0 }, message }
+fn file_problem(path: &Path, message: String) -> DataError {
+    DataError { position: Position { file: path.display().to_string(), line: 0, column: 0 }, message }
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_read_without_metadata_files_and_in_any_unicode_encoding() {
+    fn reads_a_directory_skipping_metadata_files_and_decoding_utf16() {
         let dir = tempfile::tempdir().unwrap();
         let utf16: Vec<u8> = "\u{feff}# site\rname = \"é\"\r".encode_utf16().flat_map(u16::to_le_bytes).collect();
         fs::write(dir.path().join("site.hcl"), utf16).unwrap();

@@ -20,7 +20,7 @@ pub use agent::*;
 pub use decode::{Loaded, load};
 pub use files::{Source, read};
 pub use integrations::{Acl, Artifact, Consul, DefaultIdentity, Ui, UpstreamTls, Vault};
-pub use problem::{Position, Problem, Problems, Warning};
+pub use problem::{DataError, Position, Problems, Warning};
 pub use raw::RawConfig;
 
 #[cfg(test)]

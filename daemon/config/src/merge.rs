@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::problem::{Problem, Warning};
+use crate::problem::{DataError, Warning};
 use crate::schema::{APPENDED_LISTS, Key, Kind, REPLACED_BLOCKS, RESETTABLE_BLOCKS, RESETTABLE_FLAGS, Support};
 use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
@@ -10,20 +10,20 @@ use nomadd_text::nearest;
 
 /// The errors and warnings collected so far.
 #[derive(Debug, Default)]
-pub struct Findings {
-    pub problems: Vec<Problem>,
+pub struct Diagnostics {
+    pub problems: Vec<DataError>,
     pub warnings: Vec<Warning>,
 }
 
 /// Checks keys and types. Drops unknown keys with a warning, and converts values such as `"5"` to the expected type.
-pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static [Key], findings: &mut Findings) {
+pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static [Key], diagnostics: &mut Diagnostics) {
     entries.retain(|name, entry| {
         let key_path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let Some(key) = table.iter().find(|key| key.0 == name) else {
             let suggestion = nearest(name, table.iter().map(|key| key.0))
                 .map(|suggestion| format!(" Did you mean {suggestion:?}?"))
                 .unwrap_or_default();
-            findings.warnings.push(Warning {
+            diagnostics.warnings.push(Warning {
                 position: entry.position.clone(),
                 message: format!("unknown key {key_path:?}: it is ignored.{suggestion}"),
             });
@@ -32,24 +32,24 @@ pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static 
         if matches!(entry.node, Node::Null) {
             return false;
         }
-        check_value(&key_path, entry, key, findings);
+        check_value(&key_path, entry, key, diagnostics);
         true
     });
 }
 
-fn check_value(key_path: &str, entry: &mut Entry, key: &'static Key, findings: &mut Findings) {
-    let earlier_problems = findings.problems.len();
-    convert(key_path, entry, key.1, findings);
-    if findings.problems.len() > earlier_problems {
+fn check_value(key_path: &str, entry: &mut Entry, key: &'static Key, diagnostics: &mut Diagnostics) {
+    let earlier_problems = diagnostics.problems.len();
+    convert(key_path, entry, key.1, diagnostics);
+    if diagnostics.problems.len() > earlier_problems {
         return;
     }
     match key.2 {
         Support::Supported => {}
-        Support::Ignored => findings.warnings.push(Warning {
+        Support::Ignored => diagnostics.warnings.push(Warning {
             position: entry.position.clone(),
             message: format!("{key_path:?} is not supported and has no effect."),
         }),
-        Support::Rejected if is_enabled(&entry.node) => findings.problems.push(Problem {
+        Support::Rejected if is_enabled(&entry.node) => diagnostics.problems.push(DataError {
             position: entry.position.clone(),
             message: format!(
                 "{key_path:?} enables a safeguard that nomadd does not support; remove the key to start without it."
@@ -70,15 +70,15 @@ fn is_enabled(node: &Node) -> bool {
     }
 }
 
-fn convert(key_path: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
-    let type_mismatch = |expected: &str, entry: &Entry| Problem {
+fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diagnostics) {
+    let type_mismatch = |expected: &str, entry: &Entry| DataError {
         position: entry.position.clone(),
-        message: format!("{key_path:?} must be {expected}, not {}", entry.node.shown()),
+        message: format!("{key_path:?} must be {expected}, not {}", entry.node.describe()),
     };
     match (kind, &mut entry.node) {
         // Repeated blocks, or a JSON list of objects, are merged as in Nomad.
         (Kind::Any, Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
-            entry.node = Node::Block(flatten(key_path, list, findings));
+            entry.node = Node::Block(flatten(key_path, list, diagnostics));
         }
         (Kind::Any, _)
         | (Kind::Text, Node::Text(_))
@@ -93,53 +93,53 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, findings: &mut Finding
         }
         (Kind::Duration, Node::Text(text)) => {
             if let Err(error) = Duration::parse(text) {
-                findings
+                diagnostics
                     .problems
-                    .push(Problem { position: entry.position.clone(), message: format!("{key_path:?}: {error}") });
+                    .push(DataError { position: entry.position.clone(), message: format!("{key_path:?}: {error}") });
             }
         }
         (Kind::TextList, Node::List(list)) => {
             for item in list.iter_mut() {
-                convert(key_path, item, Kind::Text, findings);
+                convert(key_path, item, Kind::Text, diagnostics);
             }
         }
         // A single string counts as a list of one.
         (Kind::TextList, Node::Text(text)) => {
-            let only = Entry { position: entry.position.clone(), node: Node::Text(text.clone()) };
-            entry.node = Node::List(vec![only]);
+            let single = Entry { position: entry.position.clone(), node: Node::Text(text.clone()) };
+            entry.node = Node::List(vec![single]);
         }
         (Kind::Map, Node::Block(block)) => {
             for (name, item) in block.iter_mut() {
                 match &item.node {
                     Node::Bool(flag) => item.node = Node::Text(flag.to_string()),
-                    _ => convert(&format!("{key_path}.{name}"), item, Kind::Text, findings),
+                    _ => convert(&format!("{key_path}.{name}"), item, Kind::Text, diagnostics),
                 }
             }
         }
         (Kind::Map, Node::List(list)) => {
-            entry.node = Node::Block(flatten(key_path, list, findings));
-            convert(key_path, entry, kind, findings);
+            entry.node = Node::Block(flatten(key_path, list, diagnostics));
+            convert(key_path, entry, kind, diagnostics);
         }
-        (Kind::Block(table), Node::Block(block)) => check(key_path, block, table, findings),
+        (Kind::Block(table), Node::Block(block)) => check(key_path, block, table, diagnostics),
         (Kind::Block(table), Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
             // In a repeated block, the later one overrides the earlier.
             let mut merged = BTreeMap::new();
             for item in list.drain(..) {
                 if let Node::Block(block) = item.node {
-                    overlay(&mut merged, block, &mut findings.warnings);
+                    overlay(&mut merged, block, &mut diagnostics.warnings);
                 }
             }
-            check(key_path, &mut merged, table, findings);
+            check(key_path, &mut merged, table, diagnostics);
             entry.node = Node::Block(merged);
         }
-        (Kind::Named(table), Node::Block(block)) => {
+        (Kind::Labeled(table), Node::Block(block)) => {
             for (name, item) in block.iter_mut() {
-                convert(&format!("{key_path}.{name}"), item, Kind::Block(table), findings);
+                convert(&format!("{key_path}.{name}"), item, Kind::Block(table), diagnostics);
             }
         }
-        (Kind::Named(_), Node::List(list)) => {
-            entry.node = Node::Block(flatten(key_path, list, findings));
-            convert(key_path, entry, kind, findings);
+        (Kind::Labeled(_), Node::List(list)) => {
+            entry.node = Node::Block(flatten(key_path, list, diagnostics));
+            convert(key_path, entry, kind, diagnostics);
         }
         (Kind::Clusters(table), Node::Block(_) | Node::List(_)) => {
             let blocks = match std::mem::replace(&mut entry.node, Node::Null) {
@@ -148,42 +148,42 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, findings: &mut Finding
             };
             let mut clusters = BTreeMap::new();
             for mut block in blocks {
-                convert(key_path, &mut block, Kind::Block(table), findings);
+                convert(key_path, &mut block, Kind::Block(table), diagnostics);
                 let Node::Block(keys) = &block.node else { continue };
                 let name = match keys.get("name").map(|name| &name.node) {
                     Some(Node::Text(name)) if !name.is_empty() => name.clone(),
                     _ => "default".to_owned(),
                 };
-                overlay(&mut clusters, BTreeMap::from([(name, block)]), &mut findings.warnings);
+                overlay(&mut clusters, BTreeMap::from([(name, block)]), &mut diagnostics.warnings);
             }
             entry.node = Node::Block(clusters);
         }
-        (kind, _) => findings.problems.push(type_mismatch(expected(kind), entry)),
+        (kind, _) => diagnostics.problems.push(type_mismatch(describe_kind(kind), entry)),
     }
 }
 
-fn flatten(key_path: &str, list: &mut Vec<Entry>, findings: &mut Findings) -> BTreeMap<String, Entry> {
+fn flatten(key_path: &str, list: &mut Vec<Entry>, diagnostics: &mut Diagnostics) -> BTreeMap<String, Entry> {
     let mut merged = BTreeMap::new();
     for item in list.drain(..) {
         match item.node {
             Node::Block(block) => merged.extend(block),
             other => {
-                let message = format!("{key_path:?} must be a block; {} in a list is ignored", other.word());
-                findings.warnings.push(Warning { position: item.position, message });
+                let message = format!("{key_path:?} must be a block; {} in a list is ignored", other.type_name());
+                diagnostics.warnings.push(Warning { position: item.position, message });
             }
         }
     }
     merged
 }
 
-fn expected(kind: Kind) -> &'static str {
+fn describe_kind(kind: Kind) -> &'static str {
     match kind {
         Kind::Text => "a string",
         Kind::Number => "a number",
         Kind::Bool => "true or false",
         Kind::Duration => "a duration such as \"30s\"",
         Kind::TextList => "a list of strings",
-        Kind::Map | Kind::Block(_) | Kind::Named(_) | Kind::Clusters(_) => "a block",
+        Kind::Map | Kind::Block(_) | Kind::Labeled(_) | Kind::Clusters(_) => "a block",
         Kind::Any => "any value",
     }
 }

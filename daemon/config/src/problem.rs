@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-pub use nomadd_hcl::data::{Position, Problem};
+pub use nomadd_hcl::data::{DataError, Position};
 
 /// All errors of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problems(pub Vec<Problem>);
+pub struct Problems(pub Vec<DataError>);
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -18,7 +18,7 @@ pub enum Kind {
     Any,
     Block(&'static [Key]),
     /// Labelled blocks.
-    Named(&'static [Key]),
+    Labeled(&'static [Key]),
     /// Blocks identified by their `name` key, which defaults to `default`.
     Clusters(&'static [Key]),
 }
@@ -35,7 +35,7 @@ pub enum Support {
 #[derive(Clone, Copy, Debug)]
 pub struct Key(pub &'static str, pub Kind, pub Support);
 
-use Kind::{Any, Block, Bool, Clusters, Duration, Map, Named, Number, Text, TextList};
+use Kind::{Any, Block, Bool, Clusters, Duration, Labeled, Map, Number, Text, TextList};
 use Support::{Ignored, Rejected, Supported};
 
 /// The top level.
@@ -73,7 +73,7 @@ pub const AGENT: &[Key] = &[
     Key("http_api_response_headers", Map, Supported),
     Key("sentinel", Any, Ignored),
     Key("autopilot", Block(AUTOPILOT), Supported),
-    Key("plugin", Named(PLUGIN), Supported),
+    Key("plugin", Labeled(PLUGIN), Supported),
     Key("limits", Block(LIMITS), Supported),
     Key("audit", Block(AUDIT), Supported),
     Key("reporting", Any, Ignored),
@@ -350,14 +350,14 @@ const CLIENT: &[Key] = &[
     Key("disable_remote_exec", Bool, Rejected),
     Key("template", Block(TEMPLATE), Supported),
     Key("server_join", Block(JOIN), Supported),
-    Key("host_volume", Named(HOST_VOLUME), Supported),
+    Key("host_volume", Labeled(HOST_VOLUME), Supported),
     Key("cni_path", Text, Supported),
     Key("cni_config_dir", Text, Supported),
     Key("bridge_network_name", Text, Supported),
     Key("bridge_network_subnet", Text, Supported),
     Key("bridge_network_subnet_ipv6", Text, Supported),
     Key("bridge_network_hairpin_mode", Bool, Supported),
-    Key("host_network", Named(HOST_NETWORK), Supported),
+    Key("host_network", Labeled(HOST_NETWORK), Supported),
     Key("bind_wildcard_default_host_network", Bool, Supported),
     Key("cgroup_parent", Text, Supported),
     Key("supervisor", Text, Supported),
@@ -392,9 +392,9 @@ const SEARCH: &[Key] = &[
     Key("limit_results", Number, Supported),
     Key("min_term_length", Number, Supported),
 ];
-const REJECTION: &[Key] =
+const PLAN_REJECTION_TRACKER: &[Key] =
     &[Key("enabled", Bool, Ignored), Key("node_threshold", Number, Ignored), Key("node_window", Duration, Ignored)];
-const INTRODUCTION: &[Key] = &[
+const CLIENT_INTRODUCTION: &[Key] = &[
     Key("enforcement", Text, Ignored),
     Key("default_identity_ttl", Duration, Ignored),
     Key("max_identity_ttl", Duration, Ignored),
@@ -404,7 +404,7 @@ const SERVER: &[Key] = &[
     Key("enabled", Bool, Supported),
     Key("authoritative_region", Text, Supported),
     Key("bootstrap_expect", Number, Supported),
-    Key("client_introduction", Block(INTRODUCTION), Ignored),
+    Key("client_introduction", Block(CLIENT_INTRODUCTION), Ignored),
     Key("data_dir", Text, Supported),
     Key("protocol_version", Number, Ignored),
     Key("raft_protocol", Number, Ignored),
@@ -439,7 +439,7 @@ const SERVER: &[Key] = &[
     Key("encrypt", Text, Supported),
     Key("server_join", Block(JOIN), Supported),
     Key("default_scheduler_config", Block(SCHEDULER), Supported),
-    Key("plan_rejection_tracker", Block(REJECTION), Ignored),
+    Key("plan_rejection_tracker", Block(PLAN_REJECTION_TRACKER), Ignored),
     Key("plan_apply_pipeline", Number, Ignored),
     Key("enable_event_broker", Bool, Ignored),
     Key("event_buffer_size", Number, Ignored),

@@ -13,7 +13,7 @@ fn interfaces() -> Interfaces {
         default_route,
         up: true,
         loopback,
-        inner: false,
+        is_virtual_bridge: false,
     };
     Interfaces(vec![
         interface("lo", "127.0.0.1", 8, false, true),
@@ -26,16 +26,16 @@ fn source(name: &str, text: &str) -> Source {
     Source { name: name.into(), text: text.into() }
 }
 
-fn loaded(texts: &[(&str, &str)], flags: &str) -> Result<Loaded, Problems> {
-    let sources: Vec<Source> = texts.iter().map(|(name, text)| source(name, text)).collect();
+fn load_files(files: &[(&str, &str)], flags: &str) -> Result<Loaded, Problems> {
+    let sources: Vec<Source> = files.iter().map(|(name, text)| source(name, text)).collect();
     load(Mode::Configured, &sources, &[flags.to_owned()], &interfaces())
 }
 
 const SERVER: &str = "data_dir = \"/opt/nomad\"\nserver {\n  enabled = true\n  bootstrap_expect = 1\n}\n";
 
 #[test]
-fn defaults_are_nomads() {
-    let config = loaded(&[("a.hcl", SERVER)], "").unwrap().config;
+fn defaults_match_nomad() {
+    let config = load_files(&[("a.hcl", SERVER)], "").unwrap().config;
     assert_eq!(
         (config.region.as_str(), config.datacenter.as_str(), config.bind_addr.as_str()),
         ("global", "dc1", "0.0.0.0")
@@ -48,18 +48,22 @@ fn defaults_are_nomads() {
 }
 
 #[test]
-fn a_server_advertises_an_address_that_other_hosts_reach_or_does_not_start() {
+fn server_requires_a_reachable_advertise_address() {
     let [lo, private, public] = interfaces().0.try_into().unwrap();
-    let docker = Interface { name: "docker0".into(), default_route: false, inner: true, ..private.clone() };
+    let docker = Interface { name: "docker0".into(), default_route: false, is_virtual_bridge: true, ..private.clone() };
     let down = Interface { up: false, ..private.clone() };
     let advertised = |interfaces: &[&Interface], text: &str| {
         let interfaces = Interfaces(interfaces.iter().copied().cloned().collect());
         load(Mode::Configured, &[source("a.hcl", text)], &[], &interfaces).map(|loaded| loaded.config.advertise_rpc)
     };
     assert_eq!(advertised(&[&lo, &docker, &down, &public], SERVER).unwrap(), "192.0.2.7:4647");
-    let other = Interface { default_route: false, ..private };
+    let non_default = Interface { default_route: false, ..private };
     let default = Interface { default_route: true, ..public };
-    assert_eq!(advertised(&[&lo, &default, &other], SERVER).unwrap(), "10.1.2.3:4647", "the private one, as in Nomad");
+    assert_eq!(
+        advertised(&[&lo, &default, &non_default], SERVER).unwrap(),
+        "10.1.2.3:4647",
+        "the private one, as in Nomad"
+    );
     let error = advertised(&[&lo, &docker], SERVER).unwrap_err().to_string();
     assert!(error.contains("\"advertise.serf\": this host has no routable address"), "{error}");
     assert_eq!(advertised(&[&lo], &format!("{SERVER}bind_addr = \"127.0.0.1\"\n")).unwrap(), "127.0.0.1:4647");
@@ -74,7 +78,7 @@ fn later_files_and_flags_win_maps_merge_and_booleans_stay_true() {
     let first = format!("{SERVER}\nclient {{\n  enabled = true\n  meta {{ a = \"1\" b = 2 }}\n}}\nleave_on_terminate = true\nname = \"one\"\n")
         .replace("{ a = \"1\" b = 2 }", "{\n a = \"1\"\n b = 2\n}");
     let second = r#"{"name": "two", "client": {"meta": {"b": "3"}, "enabled": false}, "leave_on_terminate": false, "ports": {"http": "5646"}}"#;
-    let config = loaded(&[("a.hcl", &first), ("b.json", second)], "name = \"three\"").unwrap().config;
+    let config = load_files(&[("a.hcl", &first), ("b.json", second)], "name = \"three\"").unwrap().config;
     assert_eq!(config.name, "three");
     assert_eq!(config.client.meta.get("a").map(String::as_str), Some("1"));
     assert_eq!(config.client.meta.get("b").map(String::as_str), Some("3"));
@@ -89,7 +93,7 @@ fn a_later_file_replaces_driver_config_and_warns_about_booleans_it_cannot_reset(
     };
     let first = format!("{SERVER}{}", drivers("enabled = true", "allow_privileged = true"));
     let second = format!("{}server {{ enabled = false }}\n", drivers("enabled = false", ""));
-    let Loaded { config, warnings, .. } = loaded(&[("a.hcl", &first), ("b.hcl", &second)], "").unwrap();
+    let Loaded { config, warnings, .. } = load_files(&[("a.hcl", &first), ("b.hcl", &second)], "").unwrap();
     assert_eq!(config.plugins["raw_exec"]["enabled"], false);
     assert_eq!(config.plugins["docker"]["allow_privileged"], true, "an empty block changes nothing");
     assert!(config.server.enabled);
@@ -98,15 +102,16 @@ fn a_later_file_replaces_driver_config_and_warns_about_booleans_it_cannot_reset(
 }
 
 #[test]
-fn a_file_without_an_extension_is_known_by_its_content() {
-    let config = loaded(&[("nomad", "  {\"data_dir\": \"/x\", \"server\": {\"enabled\": true}}")], "").unwrap().config;
+fn format_of_a_file_without_extension_is_detected_from_content() {
+    let config =
+        load_files(&[("nomad", "  {\"data_dir\": \"/x\", \"server\": {\"enabled\": true}}")], "").unwrap().config;
     assert!(config.server.enabled);
 }
 
 #[test]
-fn unknown_keys_and_keys_without_effect_are_named() {
+fn warns_about_unknown_and_ignored_keys() {
     let text = format!("{SERVER}\nclient {{\n  node_clas = \"x\"\n  log_file = \"/x\"\n  enabled = true\n}}\n");
-    let warnings = loaded(&[("a.hcl", &text)], "").unwrap().warnings;
+    let warnings = load_files(&[("a.hcl", &text)], "").unwrap().warnings;
     let texts: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
         texts,
@@ -125,10 +130,10 @@ fn unsupported_safeguards_stop_the_agent() {
         ("client { default_ineligible = true }", "client.default_ineligible"),
     ] {
         let text = text.replace("{ ", "{\n").replace(" }", "\n}");
-        let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", &text)], "").unwrap_err();
+        let problems = load_files(&[("a.hcl", SERVER), ("b.hcl", &text)], "").unwrap_err();
         assert!(problems.to_string().contains(&format!("{key:?} enables a safeguard")), "{problems}");
     }
-    assert!(loaded(&[("a.hcl", SERVER), ("b.hcl", "acl {\n  enabled = false\n}")], "").is_ok());
+    assert!(load_files(&[("a.hcl", SERVER), ("b.hcl", "acl {\n  enabled = false\n}")], "").is_ok());
 }
 
 #[test]
@@ -186,11 +191,11 @@ fn wrong_types_and_values_are_reported_with_their_position() {
         ("a = {", "b.hcl:1:"),
         ("data_dir = \"relative\"", "b.hcl:1:1: \"data_dir\" must be an absolute path"),
     ] {
-        let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap_err().to_string();
+        let problems = load_files(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap_err().to_string();
         assert!(problems.contains(expected), "{text}\n{problems}");
     }
     assert!(
-        loaded(&[("a.hcl", "server {\n  enabled = true\n}")], "")
+        load_files(&[("a.hcl", "server {\n  enabled = true\n}")], "")
             .unwrap_err()
             .to_string()
             .contains("\"data_dir\" is missing")
@@ -200,13 +205,13 @@ fn wrong_types_and_values_are_reported_with_their_position() {
 #[test]
 fn the_cloud_auto_join_error_omits_credentials() {
     let text = "server {\n  retry_join = [\"provider=aws access_key_id=A secret_access_key=hidden\"]\n}";
-    let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap_err().to_string();
+    let problems = load_files(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap_err().to_string();
     assert!(problems.contains("\"provider=aws\": cloud auto-join is not supported"), "{problems}");
     assert!(!problems.contains("hidden"), "{problems}");
 }
 
 #[test]
-fn addresses_come_from_templates() {
+fn resolves_address_templates() {
     for (template, expected) in [
         ("{{ GetPrivateIP }}", "10.1.2.3"),
         ("{{ GetPublicIP }}", "192.0.2.7"),
@@ -247,7 +252,7 @@ fn a_floating_ip_is_not_chosen_as_the_host_address() {
         let mut interfaces = interfaces();
         interfaces.0[1].addresses = addresses.map(|(address, prefix)| (address.parse().unwrap(), prefix)).to_vec();
         let expected: IpAddr = expected.parse().unwrap();
-        assert_eq!(interfaces.own_address(None), Some(expected));
+        assert_eq!(interfaces.advertise_address(None), Some(expected));
         for template in ["{{ GetPrivateIP }}", "{{ GetInterfaceIP \"eth0\" }}"] {
             assert_eq!(address::resolve(template, &interfaces).unwrap(), [expected], "{template}");
         }
@@ -258,29 +263,31 @@ fn a_floating_ip_is_not_chosen_as_the_host_address() {
 fn network_interface_accepts_a_template() {
     let interface_for = |template: &str, enabled: bool| {
         let client = format!("client {{\n  enabled = {enabled}\n  network_interface = {template:?}\n}}");
-        loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.network_interface)
+        load_files(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.network_interface)
     };
     let by_network = "{{ GetAllInterfaces | include \"network\" \"192.0.2.0/24\" | attr \"name\" }}";
     assert_eq!(interface_for(by_network, true).unwrap(), "eth1");
     assert_eq!(interface_for("eth7", true).unwrap(), "eth7", "a missing interface is reported later, by the client");
-    let none = "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}";
-    let problem = interface_for(none, true).unwrap_err().to_string();
+    let no_match = "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}";
+    let problem = interface_for(no_match, true).unwrap_err().to_string();
     assert!(
         problem.starts_with("b.hcl:3:3: ") && problem.contains("matches no network interface of this host"),
         "{problem}"
     );
-    assert!(interface_for(none, false).is_ok(), "a disabled client needs no interface");
+    assert!(interface_for(no_match, false).is_ok(), "a disabled client needs no interface");
 }
 
 #[test]
 fn a_host_network_interface_template_may_match_nothing() {
     let interface_for = |template: &str| {
         let client = format!("client {{\n  host_network \"x\" {{\n    interface = {template:?}\n  }}\n}}");
-        loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").unwrap().config.client.host_networks["x"].interface.clone()
+        load_files(&[("a.hcl", SERVER), ("b.hcl", &client)], "").unwrap().config.client.host_networks["x"]
+            .interface
+            .clone()
     };
     assert_eq!(interface_for("{{ GetAllInterfaces | include \"network\" \"192.0.2.0/24\" | attr \"name\" }}"), "eth1");
-    for elsewhere in ["eth7", "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}"] {
-        assert_eq!(interface_for(elsewhere), elsewhere);
+    for unmatched in ["eth7", "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}"] {
+        assert_eq!(interface_for(unmatched), unmatched);
     }
 }
 
@@ -288,35 +295,35 @@ fn a_host_network_interface_template_may_match_nothing() {
 fn join_addresses_merge_and_disable_the_default_bootstrap() {
     let text = "server {\n  retry_join = [\"a\"]\n  server_join {\n    retry_join = [\"b:4648\"]\n    retry_max = 3\n    retry_interval = \"5s\"\n  }\n}\nclient {\n  servers = [\"c\"]\n}";
     let first = "data_dir = \"/opt/nomad\"\nserver {\n  enabled = true\n}\n";
-    let config = loaded(&[("a.hcl", first), ("b.hcl", text)], "").unwrap().config;
+    let config = load_files(&[("a.hcl", first), ("b.hcl", text)], "").unwrap().config;
     assert_eq!(config.server.join.retry, ["a", "b:4648"]);
     assert_eq!((config.server.join.retry_max, config.server.join.retry_interval.to_string()), (3, "5s".to_owned()));
     assert_eq!((config.server.bootstrap_expect, config.client.servers), (0, vec!["c".to_owned()]));
-    assert_eq!(loaded(&[("a.hcl", first)], "").unwrap().config.server.bootstrap_expect, 1);
+    assert_eq!(load_files(&[("a.hcl", first)], "").unwrap().config.server.bootstrap_expect, 1);
 }
 
 #[test]
 fn driver_configuration_is_passed_through() {
     let text = "plugin \"raw_exec\" {\n  config {\n    enabled = true\n    denied_envvars = [\"AWS_*\"]\n  }\n}\n";
-    let config = loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config;
+    let config = load_files(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config;
     assert_eq!(config.plugins["raw_exec"]["enabled"], true);
     assert_eq!(config.plugins["raw_exec"]["denied_envvars"][0], "AWS_*");
 }
 
 #[test]
-fn several_config_blocks_in_one_plugin_block_count_together() {
+fn repeated_config_blocks_in_a_plugin_block_are_merged() {
     let blocks = "plugin \"raw_exec\" {\n  config { enabled = true }\n  config { denied_host_uids = \"0\" }\n}\n";
     let json = r#"{"plugin": [{"raw_exec": [{"config": [{"enabled": true}, {"denied_host_uids": "0"}]}]}]}"#;
     for (name, text) in [("b.hcl", blocks), ("b.json", json)] {
-        let config = loaded(&[("a.hcl", SERVER), (name, text)], "").unwrap().config;
-        let reported = &config.plugins["raw_exec"];
-        assert!(reported["enabled"] == true && reported["denied_host_uids"] == "0", "{name}: {reported}");
+        let config = load_files(&[("a.hcl", SERVER), (name, text)], "").unwrap().config;
+        let raw_exec = &config.plugins["raw_exec"];
+        assert!(raw_exec["enabled"] == true && raw_exec["denied_host_uids"] == "0", "{name}: {raw_exec}");
     }
 }
 
 #[test]
-fn suites_and_versions_of_tls_have_nomads_names() {
-    let load_tls = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config.tls;
+fn tls_versions_and_cipher_suites_use_nomad_names() {
+    let load_tls = |text: &str| load_files(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config.tls;
     assert_eq!((load_tls("").min_version, load_tls("").cipher_suites), (TlsVersion::V12, vec![]));
     let suites = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
     let tls = load_tls(&format!("tls {{\n  tls_min_version = \"tls13\"\n  tls_cipher_suites = \"{suites}\"\n}}"));
@@ -327,10 +334,10 @@ fn suites_and_versions_of_tls_have_nomads_names() {
 
 #[test]
 fn differences_list_keys_and_never_values() {
-    let load_raw = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().written;
+    let load_raw = |text: &str| load_files(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().raw;
     let old = load_raw("name = \"a\"\nclient {\n  node_class = \"x\"\n  meta {\n    rack = \"1\"\n  }\n}");
-    let moved = load_raw("\n\nclient {\n  meta {\n    rack = \"1\"\n  }\n  node_class = \"x\"\n}\nname = \"a\"");
-    assert_eq!(old.differences(&moved), [""; 0], "positions in the file are ignored");
+    let reordered = load_raw("\n\nclient {\n  meta {\n    rack = \"1\"\n  }\n  node_class = \"x\"\n}\nname = \"a\"");
+    assert_eq!(old.differences(&reordered), [""; 0], "positions in the file are ignored");
     let new = load_raw(
         "name = \"a\"\nserver {\n  encrypt = \"secret\"\n}\nclient {\n  meta {\n    rack = \"2\"\n  }\n  \
          host_volume \"data\" {\n    path = \"/srv\"\n  }\n}",
@@ -340,7 +347,7 @@ fn differences_list_keys_and_never_values() {
 }
 
 #[test]
-fn the_manual_lists_every_key_with_its_type_and_status() {
+fn docs_list_every_key_with_its_type_and_status() {
     use crate::schema::{AGENT, Key, Kind, Support};
     fn walk(prefix: &str, keys: &[Key], rows: &mut Vec<String>) {
         for Key(name, kind, support) in keys {
@@ -353,7 +360,7 @@ fn the_manual_lists_every_key_with_its_type_and_status() {
                 Kind::Map => "map of strings",
                 Kind::Any => "any",
                 Kind::Block(_) | Kind::Clusters(_) => "block",
-                Kind::Named(_) => "named blocks",
+                Kind::Labeled(_) => "named blocks",
             };
             let status = match support {
                 Support::Supported => "supported",
@@ -361,7 +368,7 @@ fn the_manual_lists_every_key_with_its_type_and_status() {
                 Support::Rejected => "rejected",
             };
             rows.push(format!("| `{prefix}{name}` | {type_name} | {status} |"));
-            if let Kind::Block(inner) | Kind::Named(inner) | Kind::Clusters(inner) = kind {
+            if let Kind::Block(inner) | Kind::Labeled(inner) | Kind::Clusters(inner) = kind {
                 walk(&format!("{prefix}{name}."), inner, rows);
             }
         }
@@ -378,18 +385,18 @@ fn the_manual_lists_every_key_with_its_type_and_status() {
 }
 
 #[test]
-fn discovery_listeners_move_switch_off_and_leave_their_ports_to_consul() {
+fn discovery_listeners_are_configurable_and_off_with_external_consul() {
     let load_discovery =
-        |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").map(|loaded| loaded.config.discovery);
+        |text: &str| load_files(&[("a.hcl", SERVER), ("b.hcl", text)], "").map(|loaded| loaded.config.discovery);
     let address = |text: &str| Some(text.parse().unwrap());
     let default = load_discovery("").unwrap();
     assert_eq!((default.dns, default.consul_api), (address("127.0.0.1:8600"), address("127.0.0.1:8500")));
     assert!(default.task_dns && default.systemd_resolved && default.recursors.is_none());
 
     let text = "discovery {\n dns_address = \"off\"\n consul_api_address = \"[::1]:1\"\n recursors = [\"10.0.0.1\"]\n}";
-    let moved = load_discovery(text).unwrap();
-    assert_eq!((moved.dns, moved.consul_api, moved.task_dns), (None, address("[::1]:1"), false));
-    assert_eq!(moved.recursors, Some(vec!["10.0.0.1:53".parse().unwrap()]));
+    let custom = load_discovery(text).unwrap();
+    assert_eq!((custom.dns, custom.consul_api, custom.task_dns), (None, address("[::1]:1"), false));
+    assert_eq!(custom.recursors, Some(vec!["10.0.0.1:53".parse().unwrap()]));
 
     let with_consul = load_discovery("consul { address = \"127.0.0.1:8500\" }").unwrap();
     assert_eq!((with_consul.dns, with_consul.consul_api), (None, None));
@@ -400,10 +407,11 @@ fn discovery_listeners_move_switch_off_and_leave_their_ports_to_consul() {
 }
 
 #[test]
-fn the_consul_api_is_off_where_the_main_api_asks_for_a_certificate() {
+fn consul_api_is_disabled_when_client_certificates_are_required() {
     let tls = "tls {\n http = true\n verify_https_client = true\n ca_file = \"/a\"\n cert_file = \"/b\"\n key_file = \"/c\"\n}";
-    assert_eq!(loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "").unwrap().config.discovery.consul_api, None);
-    let explicit = loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "discovery { consul_api_address = \"127.0.0.1:1\" }");
+    assert_eq!(load_files(&[("a.hcl", SERVER), ("b.hcl", tls)], "").unwrap().config.discovery.consul_api, None);
+    let explicit =
+        load_files(&[("a.hcl", SERVER), ("b.hcl", tls)], "discovery { consul_api_address = \"127.0.0.1:1\" }");
     assert!(explicit.unwrap_err().to_string().contains("verify_https_client"));
 }
 
@@ -411,33 +419,34 @@ fn the_consul_api_is_off_where_the_main_api_asks_for_a_certificate() {
 fn template_settings_replace_the_defaults() {
     let load_settings = |text: &str| {
         let client = format!("client {{\n template {{\n{text}\n }}\n}}");
-        loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.template)
+        load_files(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.template)
     };
     let seconds = nomadd_model::Duration::from_secs;
     assert_eq!(load_settings("").unwrap(), nomadd_model::TemplateSettings::default());
-    let set = load_settings("function_denylist = []\nwait { max = \"1s\" }\nwait_bounds { max = \"9s\" }").unwrap();
-    assert!(set.function_denylist.is_empty());
-    assert_eq!((set.wait, set.wait_bounds), ((seconds(1), seconds(1)), Some((seconds(0), seconds(9)))));
+    let settings =
+        load_settings("function_denylist = []\nwait { max = \"1s\" }\nwait_bounds { max = \"9s\" }").unwrap();
+    assert!(settings.function_denylist.is_empty());
+    assert_eq!((settings.wait, settings.wait_bounds), ((seconds(1), seconds(1)), Some((seconds(0), seconds(9)))));
     let problems = load_settings("wait {\n min = \"2s\"\n max = \"1s\"\n}").unwrap_err().to_string();
     assert!(problems.contains("min (2s) must be between 0s and max (1s)"), "{problems}");
 }
 
 proptest::proptest! {
     #[test]
-    fn no_text_panics(text in "[ -~\n]{0,200}") {
-        let _any = loaded(&[("a.hcl", &text)], "");
-        let _any = loaded(&[("a.json", &text)], "");
-        let _any = address::resolve(&text, &interfaces());
+    fn arbitrary_input_does_not_panic(text in "[ -~\n]{0,200}") {
+        let _result = load_files(&[("a.hcl", &text)], "");
+        let _result = load_files(&[("a.json", &text)], "");
+        let _result = address::resolve(&text, &interfaces());
     }
 }
 
 #[test]
-fn vault_and_consul_blocks_merge_by_name_and_can_be_switched_off() {
+fn vault_and_consul_blocks_merge_by_name_and_can_be_disabled() {
     let first = "vault {\n enabled = true\n address = \"http://a:8200/\"\n}\nvault {\n name = \"b\"\n enabled = true\n}\n\
         consul {\n address = \"c:8501\"\n ssl = true\n token = \"hidden\"\n}\nui {\n enabled = true\n}\n";
     let second = "vault {\n default_identity {\n aud = [\"x\"]\n ttl = \"2h\"\n }\n}\n\
         vault {\n name = \"b\"\n enabled = false\n}\nui {\n enabled = false\n}\nacl {\n enabled = true\n}\n";
-    let config = loaded(&[("a.hcl", SERVER), ("b.hcl", first), ("c.hcl", second)], "").unwrap().config;
+    let config = load_files(&[("a.hcl", SERVER), ("b.hcl", first), ("c.hcl", second)], "").unwrap().config;
     let vault = &config.vaults["default"];
     assert_eq!((vault.enabled, vault.address.as_str()), (true, "http://a:8200"));
     assert_eq!(vault.default_identity.as_ref().unwrap().ttl, nomadd_model::Duration::from_secs(7200));
@@ -451,7 +460,7 @@ fn artifact_sizes_take_decimal_and_binary_units() {
     for (text, expected) in [("0", 0), ("500MB", 500_000_000), ("1.5 GiB", 3 << 29), ("2k", 2000)] {
         let block = format!("client {{\n artifact {{\n http_max_size = \"{text}\"\n }}\n}}");
         assert_eq!(
-            loaded(&[("a.hcl", SERVER), ("b.hcl", &block)], "").unwrap().config.client.artifact.http_max_size,
+            load_files(&[("a.hcl", SERVER), ("b.hcl", &block)], "").unwrap().config.client.artifact.http_max_size,
             expected
         );
     }
@@ -471,7 +480,7 @@ fn invalid_integration_settings_are_reported_with_their_position() {
         ("server { oidc_issuer = \"example.com\" }", "must be a URL"),
     ] {
         let text = text.replace("{ ", "{\n").replace(" }", "\n}");
-        let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", &text)], "").unwrap_err().to_string();
+        let problems = load_files(&[("a.hcl", SERVER), ("b.hcl", &text)], "").unwrap_err().to_string();
         assert!(problems.contains("b.hcl:") && problems.contains(expected), "{text}: {problems}");
     }
 }

@@ -7,10 +7,10 @@ use jiff::{Timestamp, ZonedDateTime};
 use crate::{Error, MAX_EXPRESSION_BYTES};
 
 /// Second, minute, hour, day of month, month, day of week and year.
-pub(crate) const FIELDS: usize = 7;
+pub(crate) const FIELD_COUNT: usize = 7;
 
 /// The last value of each field, which is where `N/STEP` ends.
-const LAST_VALUES: [u16; FIELDS] = [59, 59, 23, 31, 12, 6, 2099];
+const LAST_VALUES: [u16; FIELD_COUNT] = [59, 59, 23, 31, 12, 6, 2099];
 
 const FIRST_YEAR: u16 = 1970;
 const YEAR_FIELD: usize = 6;
@@ -27,7 +27,7 @@ impl Expression {
         let pattern = normalize(text).map_err(|reason| invalid(reason.to_owned()))?;
         let parse = |rule| {
             let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Required).fixed_time_rule(rule);
-            parser.build().parse(&pattern).map_err(|error| invalid(reason_of(error)))
+            parser.build().parse(&pattern).map_err(|error| invalid(error_reason(error)))
         };
         // An expression that lists specific hours means wall clock times, and each of those launches once. An
         // expression that matches every hour is an interval: it continues through a repeated hour and does not catch up
@@ -56,14 +56,14 @@ fn normalize(text: &str) -> Result<String, &'static str> {
         }
         other => other,
     };
-    let mut fields: Vec<&str> = text.split_whitespace().take(FIELDS).collect();
+    let mut fields: Vec<&str> = text.split_whitespace().take(FIELD_COUNT).collect();
     if fields.len() < 5 {
         return Err("missing field(s); write minute, hour, day of month, month and day of week");
     }
     // In Nomad the sixth field is the year. Only the form with seven fields begins with the second.
-    if fields.len() < FIELDS {
+    if fields.len() < FIELD_COUNT {
         fields.insert(0, "0");
-        fields.resize(FIELDS, "*");
+        fields.resize(FIELD_COUNT, "*");
     }
     let normalized = fields.iter().enumerate().map(|(position, field)| {
         field.split(',').map(|item| normalize_item(item, position)).collect::<Vec<_>>().join(",")
@@ -85,7 +85,7 @@ fn normalize_item(item: &str, position: usize) -> String {
     }
 }
 
-fn reason_of(error: CronError) -> String {
+fn error_reason(error: CronError) -> String {
     match error {
         CronError::InvalidPattern(reason)
         | CronError::IllegalCharacters(reason)

@@ -23,16 +23,16 @@ pub const MAX_EXPRESSION_BYTES: usize = 1024;
 pub enum Error {
     /// The block has no expression.
     #[error("Must specify a spec: set crons in the periodic block")]
-    Missing,
+    MissingSpec,
     /// The block has both `cron` and `crons`.
     #[error("Only cron or crons may be used")]
-    BothForms,
-    /// `SpecType` is not `cron`.
+    BothCronAndCrons,
+    /// `UnknownSpecType` is not `cron`.
     #[error("Unknown periodic specification type {0:?}")]
-    SpecType(String),
+    UnknownSpecType(String),
     /// The time zone is not in the IANA database.
     #[error("Invalid time zone {0:?}: unknown time zone; use an IANA name such as \"Europe/Berlin\"")]
-    TimeZone(String),
+    UnknownTimeZone(String),
     /// The block has more than [`MAX_EXPRESSIONS`] expressions.
     #[error("Invalid cron spec: {0} expressions are given, and at most {MAX_EXPRESSIONS} are allowed")]
     TooMany(usize),
@@ -70,7 +70,7 @@ pub fn validate(config: &PeriodicConfig) -> Result<(), Error> {
 pub fn warnings(config: &PeriodicConfig) -> Vec<String> {
     let texts = expressions(config).unwrap_or_default().iter();
     texts
-        .filter(|text| text.split_whitespace().count() > expression::FIELDS)
+        .filter(|text| text.split_whitespace().count() > expression::FIELD_COUNT)
         .map(|text| format!("cron spec {text:?} has more than seven fields; the others are ignored"))
         .collect()
 }
@@ -98,19 +98,19 @@ pub fn next_time(config: &PeriodicConfig, after: Time) -> Result<Option<Time>, E
 pub fn time_zone(config: &PeriodicConfig) -> Result<TimeZone, Error> {
     match config.time_zone.as_str() {
         "" | "UTC" => Ok(TimeZone::UTC),
-        name => TimeZone::get(name).map_err(|_| Error::TimeZone(name.chars().take(128).collect())),
+        name => TimeZone::get(name).map_err(|_| Error::UnknownTimeZone(name.chars().take(128).collect())),
     }
 }
 
 fn expressions(config: &PeriodicConfig) -> Result<&[String], Error> {
     if !matches!(config.spec_type.as_str(), "" | "cron") {
-        return Err(Error::SpecType(config.spec_type.chars().take(128).collect()));
+        return Err(Error::UnknownSpecType(config.spec_type.chars().take(128).collect()));
     }
     match (config.spec.is_empty(), config.specs.len()) {
-        (true, 0) => Err(Error::Missing),
+        (true, 0) => Err(Error::MissingSpec),
         (true, count) if count > MAX_EXPRESSIONS => Err(Error::TooMany(count)),
         (true, _) => Ok(&config.specs),
         (false, 0) => Ok(std::slice::from_ref(&config.spec)),
-        (false, _) => Err(Error::BothForms),
+        (false, _) => Err(Error::BothCronAndCrons),
     }
 }

@@ -40,25 +40,25 @@ fn launches(config: &PeriodicConfig, after: &str, count: usize) -> Vec<Timestamp
     std::iter::successors(Some(time(after)), |last| next(config, *last).unwrap()).skip(1).take(count).collect()
 }
 
-fn case(line: &str) -> (PeriodicConfig, &str) {
+fn parse_case(line: &str) -> (PeriodicConfig, &str) {
     let [expression, zone, after] = line.split('|').collect::<Vec<_>>().try_into().unwrap();
     (config(&[expression], zone), after)
 }
 
 #[test]
-fn the_corpus_has_the_launch_times_of_nomad() {
+fn launch_times_match_the_nomad_corpus() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/cron/expected.jsonl");
-    let Ok(corpus) = std::fs::read_to_string(path) else { return nomadd_kept::skip("the cron corpus is absent") };
+    let Ok(corpus) = std::fs::read_to_string(path) else { return nomadd_testkit::skip("the cron corpus is absent") };
     assert!(corpus.lines().count() >= 48);
     for line in corpus.lines() {
         let expected: serde_json::Value = serde_json::from_str(line).unwrap();
         let input = expected["in"].as_str().unwrap();
-        let (config, after) = case(input);
+        let (config, after) = parse_case(input);
         let times: Vec<_> =
             expected["next"].as_array().into_iter().flatten().map(|t| time(t.as_str().unwrap())).collect();
         // An expression that Nomad accepts but never launches is an error in nomadd.
         assert_eq!(validate(&config).is_ok(), !times.is_empty(), "{input}: {:?}", validate(&config));
-        if !times.is_empty() && DAYLIGHT_SAVING.iter().all(|(differs, _)| *differs != input) {
+        if !times.is_empty() && DAYLIGHT_SAVING.iter().all(|(exception, _)| *exception != input) {
             assert_eq!(launches(&config, after, 6), times, "{input}");
         }
     }
@@ -67,7 +67,7 @@ fn the_corpus_has_the_launch_times_of_nomad() {
 #[test]
 fn a_time_that_daylight_saving_skips_or_repeats_launches_once() {
     for (input, expected) in DAYLIGHT_SAVING {
-        let (config, after) = case(input);
+        let (config, after) = parse_case(input);
         assert_eq!(launches(&config, after, 3), expected.map(time), "{input}");
     }
 }
@@ -92,12 +92,12 @@ fn a_launch_is_on_a_whole_second() {
 }
 
 #[test]
-fn invalid_blocks_name_their_cause() {
+fn invalid_blocks_report_their_cause() {
     let daily = config(&["@daily"], "UTC");
-    assert_eq!(validate(&config(&[], "UTC")), Err(Error::Missing));
-    assert_eq!(validate(&PeriodicConfig { spec: "@daily".into(), ..daily.clone() }), Err(Error::BothForms));
-    assert_eq!(validate(&PeriodicConfig { spec_type: "x".into(), ..daily }), Err(Error::SpecType("x".into())));
-    assert_eq!(validate(&config(&["@daily"], "Mars/Olympus")), Err(Error::TimeZone("Mars/Olympus".into())));
+    assert_eq!(validate(&config(&[], "UTC")), Err(Error::MissingSpec));
+    assert_eq!(validate(&PeriodicConfig { spec: "@daily".into(), ..daily.clone() }), Err(Error::BothCronAndCrons));
+    assert_eq!(validate(&PeriodicConfig { spec_type: "x".into(), ..daily }), Err(Error::UnknownSpecType("x".into())));
+    assert_eq!(validate(&config(&["@daily"], "Mars/Olympus")), Err(Error::UnknownTimeZone("Mars/Olympus".into())));
     assert_eq!(validate(&config(&["0 0 30 2 *"], "UTC")), Err(Error::NeverFires("0 0 30 2 *".into())));
     assert_eq!(validate(&config(&["@daily"; 65], "UTC")), Err(Error::TooMany(65)));
     assert_eq!(validate(&config(&[&"1,".repeat(600)], "UTC")), Err(Error::TooLong(1200)));

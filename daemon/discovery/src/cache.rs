@@ -111,15 +111,16 @@ impl Cache {
 
     fn subscribe(&self, key: &Arc<DataKey>) -> Entry {
         let (sender, removed) = (watch::Sender::new(None), CancellationToken::new());
-        let follow = follow(Arc::clone(&self.0.source), Arc::clone(key), sender.clone(), self.0.runtime.seeds.clone());
-        let expire = expire(Arc::downgrade(&self.0), Arc::clone(key));
+        let subscription =
+            run_subscription(Arc::clone(&self.0.source), Arc::clone(key), sender.clone(), self.0.runtime.seeds.clone());
+        let expiry = expire_when_idle(Arc::downgrade(&self.0), Arc::clone(key));
         let guard = removed.clone().drop_guard();
         self.0.runtime.tasks.spawn(TaskKind::Background, async move {
             tokio::select! {
                 biased;
                 () = removed.cancelled() => {}
-                () = expire => {}
-                () = follow => {}
+                () = expiry => {}
+                () = subscription => {}
             }
         });
         Entry { key: Arc::clone(key), sender, last_used: Instant::now(), on_demand: true, _subscription: guard }
@@ -180,11 +181,11 @@ impl Watch {
 }
 
 /// Keeps a key subscribed and publishes its values.
-async fn follow(source: Arc<dyn Source>, key: Arc<DataKey>, sender: watch::Sender<Slot>, seeds: Seeds) {
+async fn run_subscription(source: Arc<dyn Source>, key: Arc<DataKey>, sender: watch::Sender<Slot>, seeds: Seeds) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&seeds, 1.0);
     loop {
         let started = Instant::now();
-        if let Err(error) = publish(&*source, &key, &sender).await {
+        if let Err(error) = publish_updates(&*source, &key, &sender).await {
             tracing::debug!(?key, %error, "a subscription failed; subscribing again");
         }
         // A stream that fails right after its first value must not reset the backoff.
@@ -195,7 +196,7 @@ async fn follow(source: Arc<dyn Source>, key: Arc<DataKey>, sender: watch::Sende
     }
 }
 
-async fn publish(source: &dyn Source, key: &DataKey, sender: &watch::Sender<Slot>) -> Result<(), SourceError> {
+async fn publish_updates(source: &dyn Source, key: &DataKey, sender: &watch::Sender<Slot>) -> Result<(), SourceError> {
     let mut updates = source.subscribe(key).await?;
     while let Some(value) = updates.next().await.transpose()? {
         if sender.borrow().as_deref() != Some(&value) {
@@ -206,7 +207,7 @@ async fn publish(source: &dyn Source, key: &DataKey, sender: &watch::Sender<Slot
 }
 
 /// Removes a key once it has had no reader for [`LINGER`].
-async fn expire(cache: Weak<Inner>, key: Arc<DataKey>) {
+async fn expire_when_idle(cache: Weak<Inner>, key: Arc<DataKey>) {
     loop {
         tokio::time::sleep(LINGER / 2).await;
         let Some(cache) = cache.upgrade() else { return };

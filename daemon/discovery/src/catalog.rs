@@ -17,12 +17,12 @@ const FIRST_VALUE_TIMEOUT: Duration = Duration::from_secs(2);
 pub trait Catalog: Send + Sync + 'static {
     /// Returns the value of a key. With `blocking`, waits until the value is newer than the given index or the wait
     /// time elapses.
-    async fn read(&self, key: DataKey, blocking: Option<Blocking>) -> Result<Arc<DataValue>, CatalogError>;
+    async fn read(&self, key: DataKey, blocking: Option<BlockingQuery>) -> Result<Arc<DataValue>, CatalogError>;
 }
 
 /// The parameters of a blocking query.
 #[derive(Clone, Copy, Debug)]
-pub struct Blocking {
+pub struct BlockingQuery {
     /// The index that the caller already has.
     pub index: u64,
     /// How long it waits for a newer one.
@@ -42,7 +42,7 @@ pub enum CatalogError {
 
 /// How this agent appears in the catalog.
 #[derive(Clone, Debug, Default)]
-pub struct Identity {
+pub struct AgentIdentity {
     /// The agent's name.
     pub name: String,
     /// The IP address that it advertises.
@@ -53,16 +53,16 @@ pub struct Identity {
     pub server: bool,
 }
 
-impl Identity {
+impl AgentIdentity {
     /// The datacenter that a request is limited to. As in Consul, naming the agent's own is the same as naming none.
-    pub(crate) fn foreign_datacenter<'a>(&self, requested: Option<&'a str>) -> Option<&'a str> {
+    pub(crate) fn datacenter_filter<'a>(&self, requested: Option<&'a str>) -> Option<&'a str> {
         requested.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(&self.datacenter))
     }
 }
 
 #[async_trait]
 impl Catalog for Cache {
-    async fn read(&self, key: DataKey, blocking: Option<Blocking>) -> Result<Arc<DataValue>, CatalogError> {
+    async fn read(&self, key: DataKey, blocking: Option<BlockingQuery>) -> Result<Arc<DataValue>, CatalogError> {
         let mut watch = self.watch_on_demand(key)?;
         let value = match watch.latest() {
             Some(value) => value,
@@ -80,7 +80,7 @@ impl Catalog for Cache {
 /// Listeners are bound before the client starts, so that a job can claim their ports; the cache comes later.
 #[async_trait]
 impl Catalog for OnceLock<Cache> {
-    async fn read(&self, key: DataKey, blocking: Option<Blocking>) -> Result<Arc<DataValue>, CatalogError> {
+    async fn read(&self, key: DataKey, blocking: Option<BlockingQuery>) -> Result<Arc<DataValue>, CatalogError> {
         self.get().ok_or(CatalogError::Unavailable)?.read(key, blocking).await
     }
 }
@@ -94,8 +94,8 @@ pub(crate) struct InstanceWithNode<'a> {
 
 impl<'a> InstanceWithNode<'a> {
     /// The instances of a value, in one datacenter or in all.
-    pub fn all(value: &'a DataValue, datacenter: Option<&str>) -> Vec<Self> {
-        let nodes = value.nodes.iter().filter(|node| is_in(node, datacenter));
+    pub fn list(value: &'a DataValue, datacenter: Option<&str>) -> Vec<Self> {
+        let nodes = value.nodes.iter().filter(|node| is_in_datacenter(node, datacenter));
         let nodes: HashMap<NodeId, &CatalogNode> = nodes.map(|node| (node.id, node)).collect();
         let with_node =
             |instance: &'a Arc<ServiceInstance>| Some(Self { instance, node: nodes.get(&instance.node_id)? });
@@ -124,6 +124,6 @@ impl<'a> InstanceWithNode<'a> {
 }
 
 /// Whether a node is in the datacenter, if one is named.
-pub(crate) fn is_in(node: &CatalogNode, datacenter: Option<&str>) -> bool {
+pub(crate) fn is_in_datacenter(node: &CatalogNode, datacenter: Option<&str>) -> bool {
     datacenter.is_none_or(|name| node.datacenter.eq_ignore_ascii_case(name))
 }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use self::backend::{Backend, BackendError, Permissions};
 use self::query::Query;
-use crate::catalog::{Catalog, CatalogError, Identity, InstanceWithNode, is_in};
+use crate::catalog::{AgentIdentity, Catalog, CatalogError, InstanceWithNode, is_in_datacenter};
 
 /// The maximum number of connections per listener. Callers hold one for each service that they watch.
 pub(crate) const MAX_CONNECTIONS: usize = 2048;
@@ -60,7 +60,7 @@ enum ApiError {
 /// The API of one agent.
 pub(crate) struct Api {
     pub catalog: Arc<dyn Catalog>,
-    pub identity: Identity,
+    pub identity: AgentIdentity,
     pub backend: OnceLock<Arc<dyn Backend>>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn serve_connection(stream: TcpStream, api: Arc<Api>) {
         let api = &api;
         async move {
             let (method, uri, started) = (request.method().clone(), request.uri().clone(), Instant::now());
-            let response = api.route(request).await.unwrap_or_else(ApiError::response);
+            let response = api.route(request).await.unwrap_or_else(ApiError::into_response);
             // The query is not logged, because it may hold a token.
             let (status, duration) = (response.status().as_u16(), started.elapsed());
             tracing::debug!(%method, path = uri.path(), status, ?duration, "request complete");
@@ -116,19 +116,19 @@ impl Api {
             ["v1", "catalog", "services"] => self.services(&query).await,
             ["v1", "catalog", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
-                let instances = self.select(&value, &query).into_iter();
-                Ok(json_response(&value, &query.filtered(instances.map(view::CatalogService::of))?))
+                let instances = self.select_instances(&value, &query).into_iter();
+                Ok(json_response(&value, &query.filtered(instances.map(view::CatalogService::new))?))
             }
             ["v1", "health", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
-                let instances = self.select(&value, &query).into_iter();
+                let instances = self.select_instances(&value, &query).into_iter();
                 let instances = instances.filter(|entry| !query.passing || entry.state() == CheckState::Passing);
-                Ok(json_response(&value, &query.filtered(instances.map(view::ServiceEntry::of))?))
+                Ok(json_response(&value, &query.filtered(instances.map(view::ServiceEntry::new))?))
             }
             ["v1", "health", "checks", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
-                let instances = self.select(&value, &query).into_iter();
-                Ok(json_response(&value, &query.filtered(instances.flat_map(view::Check::of_instance))?))
+                let instances = self.select_instances(&value, &query).into_iter();
+                Ok(json_response(&value, &query.filtered(instances.flat_map(view::Check::for_instance))?))
             }
             ["v1", "health", "node", name] => self.checks(node_key(name)?, None, &query).await,
             ["v1", "health", "state", state] => self.checks(DataKey::ConsulCatalog, parse_state(state)?, &query).await,
@@ -141,7 +141,7 @@ impl Api {
         let value = self.catalog.read(key, query.blocking).await?;
         // The token may have been revoked while the query was blocked.
         Ok(match self.permissions(query).await? {
-            Some(permissions) => Arc::new(visible(&value, &*permissions)),
+            Some(permissions) => Arc::new(filter_by_permissions(&value, &*permissions)),
             None => value,
         })
     }
@@ -152,15 +152,16 @@ impl Api {
         Ok(backend.permissions(&query.token).await?)
     }
 
-    fn accepts(&self, node: &CatalogNode, query: &Query) -> bool {
-        is_in(node, self.identity.foreign_datacenter(query.datacenter.as_deref()))
+    fn node_matches(&self, node: &CatalogNode, query: &Query) -> bool {
+        is_in_datacenter(node, self.identity.datacenter_filter(query.datacenter.as_deref()))
             && query.node_meta.iter().all(|(key, value)| node.meta.iter().any(|(k, v)| **k == **key && **v == **value))
     }
 
     /// The instances that a query's parameters select. There are no network coordinates, so "near" means on that node.
-    fn select<'a>(&self, value: &'a DataValue, query: &Query) -> Vec<InstanceWithNode<'a>> {
-        let mut instances = InstanceWithNode::all(value, None);
-        instances.retain(|entry| self.accepts(entry.node, query) && query.tags.iter().all(|tag| entry.has_tag(tag)));
+    fn select_instances<'a>(&self, value: &'a DataValue, query: &Query) -> Vec<InstanceWithNode<'a>> {
+        let mut instances = InstanceWithNode::list(value, None);
+        instances
+            .retain(|entry| self.node_matches(entry.node, query) && query.tags.iter().all(|tag| entry.has_tag(tag)));
         if let Some(near) = query.near.as_deref().map(|near| if near == "_agent" { &self.identity.name } else { near })
         {
             instances.sort_by_key(|entry| *entry.node.name != *near);
@@ -169,7 +170,7 @@ impl Api {
     }
 
     fn agent_self(&self) -> ApiResponse {
-        let Identity { name, address, datacenter, server } = &self.identity;
+        let AgentIdentity { name, address, datacenter, server } = &self.identity;
         let body = json!({
             "Config": { "Datacenter": datacenter, "NodeName": name, "Server": server, "Version": CONSUL_VERSION },
             "Member": { "Name": name, "Addr": address },
@@ -181,26 +182,28 @@ impl Api {
     async fn datacenters(&self, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(DataKey::Nodes, query).await?;
         let local = self.identity.datacenter.as_str();
-        let others: BTreeSet<&str> = value.nodes.iter().map(|node| node.datacenter.as_str()).collect();
+        let datacenters: BTreeSet<&str> = value.nodes.iter().map(|node| node.datacenter.as_str()).collect();
         Ok(json_response(
             &value,
-            &[local].into_iter().chain(others.into_iter().filter(|name| *name != local)).collect::<Vec<_>>(),
+            &[local].into_iter().chain(datacenters.into_iter().filter(|name| *name != local)).collect::<Vec<_>>(),
         ))
     }
 
     async fn nodes(&self, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(DataKey::Nodes, query).await?;
-        let nodes = value.nodes.iter().filter(|node| self.accepts(node, query));
-        Ok(json_response(&value, &query.filtered(nodes.map(view::Node::of))?))
+        let nodes = value.nodes.iter().filter(|node| self.node_matches(node, query));
+        Ok(json_response(&value, &query.filtered(nodes.map(view::Node::new))?))
     }
 
     async fn node(&self, name: &str, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(node_key(name)?, query).await?;
-        let node = value.nodes.iter().find(|node| self.accepts(node, query));
-        let services =
-            self.select(&value, query).into_iter().filter(|entry| node.is_some_and(|node| node.id == entry.node.id));
-        let services = query.filtered(services.map(view::Service::of))?;
-        Ok(json_response(&value, &node.map(|node| view::NodeServices::of(node, services))))
+        let node = value.nodes.iter().find(|node| self.node_matches(node, query));
+        let services = self
+            .select_instances(&value, query)
+            .into_iter()
+            .filter(|entry| node.is_some_and(|node| node.id == entry.node.id));
+        let services = query.filtered(services.map(view::Service::new))?;
+        Ok(json_response(&value, &node.map(|node| view::NodeServices::new(node, services))))
     }
 
     async fn services(&self, query: &Query) -> Result<ApiResponse, ApiError> {
@@ -209,7 +212,7 @@ impl Api {
         if is_unrestricted
             && query.node_meta.is_empty()
             && query.filter.is_none()
-            && self.identity.foreign_datacenter(query.datacenter.as_deref()).is_none()
+            && self.identity.datacenter_filter(query.datacenter.as_deref()).is_none()
         {
             let value = self.read(DataKey::ConsulServices, query).await?;
             let services = value.services.iter().map(|service| (&service.service_name, &service.tags));
@@ -217,8 +220,8 @@ impl Api {
         }
         let value = self.read(DataKey::ConsulCatalog, query).await?;
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
-        for entry in self.select(&value, query) {
-            if query.filter.is_none() || query.matches(&view::CatalogService::of(entry))? {
+        for entry in self.select_instances(&value, query) {
+            if query.filter.is_none() || query.matches(&view::CatalogService::new(entry))? {
                 services.entry(&entry.instance.name).or_default().extend(&entry.instance.tags);
             }
         }
@@ -227,9 +230,13 @@ impl Api {
 
     async fn checks(&self, key: DataKey, state: Option<CheckState>, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(key, query).await?;
-        let node_checks = value.nodes.iter().filter(|node| self.accepts(node, query)).map(view::Check::of_node);
-        let all = node_checks.chain(self.select(&value, query).into_iter().flat_map(view::Check::of_instance));
-        Ok(json_response(&value, &query.filtered(all.filter(|check| state.is_none_or(|state| check.status == state)))?))
+        let node_checks = value.nodes.iter().filter(|node| self.node_matches(node, query)).map(view::Check::for_node);
+        let checks =
+            node_checks.chain(self.select_instances(&value, query).into_iter().flat_map(view::Check::for_instance));
+        Ok(json_response(
+            &value,
+            &query.filtered(checks.filter(|check| state.is_none_or(|state| check.status == state)))?,
+        ))
     }
 }
 
@@ -243,7 +250,7 @@ fn header_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 
 /// The part of a value that a token may read. Without node access, it sees only the nodes that run its visible
 /// instances, without metadata.
-fn visible(value: &DataValue, permissions: &dyn Permissions) -> DataValue {
+fn filter_by_permissions(value: &DataValue, permissions: &dyn Permissions) -> DataValue {
     let allowed = value.instances.iter().filter(|instance| permissions.allows_services(&instance.namespace));
     let instances: Vec<_> = allowed.cloned().collect();
     let mut nodes = value.nodes.clone();
@@ -256,14 +263,14 @@ fn visible(value: &DataValue, permissions: &dyn Permissions) -> DataValue {
 }
 
 fn service_key(name: &str) -> Result<DataKey, ApiError> {
-    Ok(DataKey::ConsulService { name: checked_name("service", name)?.to_ascii_lowercase().as_str().into() })
+    Ok(DataKey::ConsulService { name: validate_name("service", name)?.to_ascii_lowercase().as_str().into() })
 }
 
 fn node_key(name: &str) -> Result<DataKey, ApiError> {
-    Ok(DataKey::Node { name: checked_name("node", name)?.into() })
+    Ok(DataKey::Node { name: validate_name("node", name)?.into() })
 }
 
-fn checked_name<'a>(kind: &str, name: &'a str) -> Result<&'a str, ApiError> {
+fn validate_name<'a>(kind: &str, name: &'a str) -> Result<&'a str, ApiError> {
     match name.len() {
         1..=255 => Ok(name),
         _ => Err(ApiError::BadRequest(format!("the path must end in a {kind} name of 1 to 255 bytes"))),
@@ -282,13 +289,13 @@ fn parse_state(state: &str) -> Result<Option<CheckState>, ApiError> {
 
 fn json_response(value: &DataValue, body: &impl Serialize) -> ApiResponse {
     match serde_json::to_vec(body) {
-        Ok(bytes) => with_index(value.index, bytes),
-        Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &error),
+        Ok(bytes) => response_with_index(value.index, bytes),
+        Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, &error),
     }
 }
 
 /// Consul's Go client fails without these headers, and an index of 0 would make it poll in a busy loop.
-fn with_index(index: u64, body: Vec<u8>) -> ApiResponse {
+fn response_with_index(index: u64, body: Vec<u8>) -> ApiResponse {
     let mut response = Response::new(Full::from(body));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -298,7 +305,7 @@ fn with_index(index: u64, body: Vec<u8>) -> ApiResponse {
     response
 }
 
-fn plain(status: StatusCode, message: &dyn std::fmt::Display) -> ApiResponse {
+fn text_response(status: StatusCode, message: &dyn std::fmt::Display) -> ApiResponse {
     let mut response = Response::new(Full::from(format!("{}\n", nomadd_text::without_errno(&message.to_string()))));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
@@ -306,7 +313,7 @@ fn plain(status: StatusCode, message: &dyn std::fmt::Display) -> ApiResponse {
 }
 
 impl ApiError {
-    fn response(self) -> ApiResponse {
+    fn into_response(self) -> ApiResponse {
         let status = match self {
             Self::BadRequest(_) => StatusCode::BAD_REQUEST,
             Self::Backend(BackendError { status, .. }) => {
@@ -318,6 +325,6 @@ impl ApiError {
             Self::Catalog(CatalogError::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Catalog(CatalogError::Full(_)) => StatusCode::TOO_MANY_REQUESTS,
         };
-        plain(status, &self)
+        text_response(status, &self)
     }
 }

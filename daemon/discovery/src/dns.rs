@@ -17,7 +17,7 @@ pub use self::forward::FORWARDED_TTL;
 pub(crate) use self::forward::Forwarder;
 use self::name::Lookup;
 use self::records::{Answer, Question};
-use crate::catalog::{Catalog, CatalogError, Identity};
+use crate::catalog::{AgentIdentity, Catalog, CatalogError};
 
 const HEADER_SIZE: usize = 12;
 /// The maximum size of a UDP response, whatever size a caller offers.
@@ -49,7 +49,7 @@ pub(crate) enum Caller {
 /// Turns queries into responses.
 pub(crate) struct Responder {
     pub catalog: Arc<dyn Catalog>,
-    pub identity: Identity,
+    pub identity: AgentIdentity,
     pub forwarder: Forwarder,
     pub runtime: Runtime,
 }
@@ -79,7 +79,7 @@ impl Responder {
         };
         let question = Question {
             name: &query.name,
-            kind: query.query_type,
+            record_type: query.query_type,
             limit,
             seed: self.runtime.seeds.seed(),
             serial: u32::try_from(self.runtime.clock.now().0 / 1_000_000_000).unwrap_or(u32::MAX),
@@ -95,7 +95,7 @@ impl Responder {
             });
         }
         if caller != Caller::Redirected
-            && let Some(answer) = self.reverse(&question, &[DataKey::Nodes, DataKey::ConsulCatalog]).await
+            && let Some(answer) = self.reverse_lookup(&question, &[DataKey::Nodes, DataKey::ConsulCatalog]).await
         {
             return reply(answer);
         }
@@ -105,8 +105,8 @@ impl Responder {
         let forwarded = self.forwarder.forward(packet, transport).await;
         // Reverse lookups are frequent, and must not subscribe every node to the whole catalog.
         if caller == Caller::Redirected
-            && forwarded.as_deref().is_none_or(|response| forward::code(response) == ResponseCode::NXDomain)
-            && let Some(answer) = self.reverse(&question, &[DataKey::Nodes]).await
+            && forwarded.as_deref().is_none_or(|response| forward::response_code(response) == ResponseCode::NXDomain)
+            && let Some(answer) = self.reverse_lookup(&question, &[DataKey::Nodes]).await
         {
             return reply(answer);
         }
@@ -121,7 +121,7 @@ impl Responder {
                 return self.read_nomad_service(namespace, name).await;
             }
             Lookup::Node { .. } => DataKey::Nodes,
-            Lookup::Apex | Lookup::NameServer | Lookup::Address(_) | Lookup::Empty | Lookup::Unknown => {
+            Lookup::Apex | Lookup::NameServer | Lookup::Address(_) | Lookup::EmptyNonTerminal | Lookup::Unknown => {
                 return Ok(Arc::default());
             }
         };
@@ -143,11 +143,11 @@ impl Responder {
     }
 
     /// For a PTR query, returns the name of the node or service at the address, if one of `keys` has it.
-    async fn reverse(&self, question: &Question<'_>, keys: &[DataKey]) -> Option<Answer> {
-        let address = (question.kind == RecordType::PTR).then(|| name::reverse_address(question.name))??;
+    async fn reverse_lookup(&self, question: &Question<'_>, keys: &[DataKey]) -> Option<Answer> {
+        let address = (question.record_type == RecordType::PTR).then(|| name::reverse_address(question.name))??;
         for key in keys {
             let value = self.catalog.read(key.clone(), None).await.ok()?;
-            if let Some(answer) = question.reverse(address, &value) {
+            if let Some(answer) = question.reverse_answer(address, &value) {
                 return Some(answer);
             }
         }

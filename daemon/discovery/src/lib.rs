@@ -12,7 +12,7 @@ pub mod resolved;
 pub mod upstream;
 
 pub use cache::{Cache, CacheFull, MAX_ON_DEMAND_KEYS, Source, SourceError, Updates, Watch};
-pub use catalog::{Blocking, Catalog, CatalogError, Identity};
+pub use catalog::{AgentIdentity, BlockingQuery, Catalog, CatalogError};
 pub use consul::backend::{Backend, BackendError, KvListing, Permissions};
 pub use dns::FORWARDED_TTL;
 pub use listeners::{Config, Listeners, Service};

@@ -13,7 +13,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 
-use crate::catalog::{Catalog, Identity};
+use crate::catalog::{AgentIdentity, Catalog};
 use crate::consul::backend::Backend;
 use crate::consul::{self, Api};
 use crate::dns::{Caller, Forwarder, Responder, transport};
@@ -27,7 +27,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// How the agent appears in the catalog.
-    pub identity: Identity,
+    pub identity: AgentIdentity,
     /// Where DNS is served, if at all.
     pub dns: Option<SocketAddr>,
     /// Where the Consul API is served, if at all.
@@ -44,11 +44,11 @@ pub struct Listeners {
     api: Arc<Api>,
     bridge: Option<Ipv4Net>,
     runtime: Runtime,
-    bound: Mutex<Vec<Bound>>,
+    bound: Mutex<Vec<BoundListener>>,
 }
 
 /// One of the two services, with the tasks that own its sockets and connections.
-struct Bound {
+struct BoundListener {
     service: Service,
     address: SocketAddr,
     tasks: Tasks,
@@ -65,13 +65,13 @@ pub enum Service {
 
 /// Which peers a socket serves, and as which kind of caller.
 #[derive(Clone, Copy)]
-enum Peers {
+enum PeerPolicy {
     /// Any peer.
     All(Caller),
     /// Only these addresses. Linux accepts packets for any of the host's addresses on any interface.
     Only(Ipv4Net, Caller),
     /// Any peer, but only this host and its bridge count as local.
-    Mixed { own_address: IpAddr, bridge: Option<Ipv4Net> },
+    Mixed { local_address: IpAddr, bridge: Option<Ipv4Net> },
 }
 
 impl Listeners {
@@ -88,7 +88,10 @@ impl Listeners {
             let (listener, api) = (bind_tcp(address, peers)?, Arc::clone(&api));
             let address = listener.local_addr()?;
             let serve = move |stream, _| consul::serve_connection(stream, Arc::clone(&api));
-            tasks.spawn(TaskKind::Background, accept(listener, peers, consul::MAX_CONNECTIONS, tasks.clone(), serve));
+            tasks.spawn(
+                TaskKind::Background,
+                accept_loop(listener, peers, consul::MAX_CONNECTIONS, tasks.clone(), serve),
+            );
             Ok(address)
         });
         listeners
@@ -109,13 +112,14 @@ impl Listeners {
     /// callers. These sockets are separate so that tasks can still resolve names after the main listener's port is
     /// released to a job.
     pub fn serve_redirected(&self, address: Ipv4Addr, peers: Option<Ipv4Net>) -> io::Result<u16> {
-        let peers = peers.map_or(Peers::All(Caller::Redirected), |peers| Peers::Only(peers, Caller::Redirected));
+        let peers =
+            peers.map_or(PeerPolicy::All(Caller::Redirected), |peers| PeerPolicy::Only(peers, Caller::Redirected));
         self.serve_dns((address, 0).into(), peers, &self.runtime.tasks).map(|address| address.port())
     }
 
     /// Closes the listeners on these ports until the agent restarts, and returns when the ports are free.
     pub async fn release(&self, ports: &[u16]) {
-        let affected = |bound: &Bound| ports.contains(&bound.address.port());
+        let affected = |bound: &BoundListener| ports.contains(&bound.address.port());
         let closing: Vec<Tasks> = {
             let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
             bound.iter().filter(|bound| affected(bound)).map(|bound| bound.tasks.clone()).collect()
@@ -125,8 +129,8 @@ impl Listeners {
             tasks.shutdown().await;
         }
         let mut bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
-        for Bound { service, address, .. } in bound.extract_if(.., |bound| affected(bound)) {
-            let key = service.key();
+        for BoundListener { service, address, .. } in bound.extract_if(.., |bound| affected(bound)) {
+            let key = service.config_key();
             tracing::warn!("{service} is no longer served on {address}: a job uses that port. Move it with {key}");
         }
     }
@@ -135,18 +139,18 @@ impl Listeners {
         &self,
         service: Service,
         address: Option<SocketAddr>,
-        serve: impl Fn(SocketAddr, Peers, &Tasks) -> io::Result<SocketAddr>,
+        serve: impl Fn(SocketAddr, PeerPolicy, &Tasks) -> io::Result<SocketAddr>,
     ) {
         let Some(address) = address else { return };
         let tasks = self.runtime.tasks.child();
         let peers = match address.ip() {
-            own_address if own_address.is_loopback() => Peers::All(Caller::Local),
-            own_address => Peers::Mixed { own_address, bridge: self.bridge },
+            local_address if local_address.is_loopback() => PeerPolicy::All(Caller::Local),
+            local_address => PeerPolicy::Mixed { local_address, bridge: self.bridge },
         };
         let address = match serve(address, peers, &tasks) {
             Ok(address) => address,
             Err(error) => {
-                let key = service.key();
+                let key = service.config_key();
                 return tracing::warn!(
                     "{service} is not served on {address}: {error}. Move it or switch it off with {key}"
                 );
@@ -156,14 +160,14 @@ impl Listeners {
         if let Some(bridge) =
             self.bridge.filter(|bridge| !address.ip().is_unspecified() && address.ip() != bridge.addr())
             && let Err(error) =
-                serve((bridge.addr(), address.port()).into(), Peers::Only(bridge, Caller::Local), &tasks)
+                serve((bridge.addr(), address.port()).into(), PeerPolicy::Only(bridge, Caller::Local), &tasks)
         {
             tracing::warn!("{service} is not served to the bridge on {}:{}: {error}", bridge.addr(), address.port());
         }
-        self.bound.lock().unwrap_or_else(PoisonError::into_inner).push(Bound { service, address, tasks });
+        self.bound.lock().unwrap_or_else(PoisonError::into_inner).push(BoundListener { service, address, tasks });
     }
 
-    fn serve_dns(&self, address: SocketAddr, peers: Peers, tasks: &Tasks) -> io::Result<SocketAddr> {
+    fn serve_dns(&self, address: SocketAddr, peers: PeerPolicy, tasks: &Tasks) -> io::Result<SocketAddr> {
         let bind = || -> io::Result<_> {
             let tcp = bind_tcp(address, peers)?;
             let address = tcp.local_addr()?;
@@ -175,7 +179,7 @@ impl Listeners {
         let classify = move |peer| peers.classify(peer);
         tasks.spawn(TaskKind::Background, transport::serve_udp(udp, Arc::clone(&responder), classify, tasks.clone()));
         let serve = move |stream, caller| transport::serve_connection(stream, Arc::clone(&responder), caller);
-        tasks.spawn(TaskKind::Background, accept(tcp, peers, transport::MAX_CONNECTIONS, tasks.clone(), serve));
+        tasks.spawn(TaskKind::Background, accept_loop(tcp, peers, transport::MAX_CONNECTIONS, tasks.clone(), serve));
         Ok(address)
     }
 }
@@ -187,7 +191,7 @@ impl fmt::Debug for Listeners {
 }
 
 impl Service {
-    const fn key(self) -> &'static str {
+    const fn config_key(self) -> &'static str {
         match self {
             Self::Dns => "discovery.dns_address",
             Self::ConsulApi => "discovery.consul_api_address",
@@ -204,15 +208,15 @@ impl fmt::Display for Service {
     }
 }
 
-impl Peers {
+impl PeerPolicy {
     fn classify(self, peer: IpAddr) -> Option<Caller> {
         let peer = peer.to_canonical();
         let in_subnet = |subnet: Ipv4Net| matches!(peer, IpAddr::V4(peer) if subnet.contains(&peer));
         match self {
             Self::All(caller) => Some(caller),
             Self::Only(subnet, caller) => in_subnet(subnet).then_some(caller),
-            Self::Mixed { own_address, bridge }
-                if peer.is_loopback() || peer == own_address || bridge.is_some_and(in_subnet) =>
+            Self::Mixed { local_address, bridge }
+                if peer.is_loopback() || peer == local_address || bridge.is_some_and(in_subnet) =>
             {
                 Some(Caller::Local)
             }
@@ -221,9 +225,9 @@ impl Peers {
     }
 }
 
-async fn accept<F: Future<Output = ()> + Send + 'static>(
+async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
-    peers: Peers,
+    peers: PeerPolicy,
     max_connections: usize,
     tasks: Tasks,
     serve: impl Fn(TcpStream, Caller) -> F,
@@ -245,20 +249,20 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-fn bind_tcp(address: SocketAddr, peers: Peers) -> io::Result<TcpListener> {
+fn bind_tcp(address: SocketAddr, peers: PeerPolicy) -> io::Result<TcpListener> {
     let socket = bind_socket(address, SocketType::STREAM, peers)?;
     rustix::net::listen(&socket, 1024)?;
     TcpListener::from_std(socket.into())
 }
 
-fn bind_socket(address: SocketAddr, kind: SocketType, peers: Peers) -> io::Result<std::os::fd::OwnedFd> {
+fn bind_socket(address: SocketAddr, kind: SocketType, peers: PeerPolicy) -> io::Result<std::os::fd::OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
     if kind == SocketType::STREAM {
         sockopt::set_socket_reuseaddr(&socket, true)?;
     }
     // The bridge gets its address only with its first allocation.
-    if matches!(peers, Peers::Only(..)) {
+    if matches!(peers, PeerPolicy::Only(..)) {
         sockopt::set_ip_freebind(&socket, true)?;
     }
     rustix::net::bind(&socket, &address)?;
@@ -272,11 +276,11 @@ mod tests {
     #[test]
     fn only_this_host_and_its_bridge_are_local() {
         let bridge: Ipv4Net = "172.26.64.1/20".parse().unwrap();
-        let public = Peers::Mixed { own_address: [10, 0, 0, 1].into(), bridge: Some(bridge) };
+        let public = PeerPolicy::Mixed { local_address: [10, 0, 0, 1].into(), bridge: Some(bridge) };
         for local in ["127.0.0.1", "::ffff:127.0.0.1", "10.0.0.1", "172.26.79.3"] {
             assert_eq!(public.classify(local.parse().unwrap()), Some(Caller::Local), "{local}");
         }
         assert_eq!(public.classify([10, 0, 0, 2].into()), Some(Caller::Remote));
-        assert_eq!(Peers::Only(bridge, Caller::Local).classify([10, 0, 0, 2].into()), None);
+        assert_eq!(PeerPolicy::Only(bridge, Caller::Local).classify([10, 0, 0, 2].into()), None);
     }
 }

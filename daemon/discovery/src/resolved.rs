@@ -57,7 +57,7 @@ impl Route {
 
     /// Removes the route and its link.
     pub async fn remove(self) {
-        if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, ip(&["link", "delete", LINK])).await {
+        if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, run_ip(&["link", "delete", LINK])).await {
             tracing::debug!(%error, "cannot remove the link {LINK}");
         }
     }
@@ -72,26 +72,26 @@ async fn configure(listeners: &Listeners) -> Result<Option<Route>, Error> {
     }
     // An agent that was killed leaves its link behind.
     Route(()).remove().await;
-    if ip(&["link", "add", LINK, "type", "dummy"]).await.is_err() {
+    if run_ip(&["link", "add", LINK, "type", "dummy"]).await.is_err() {
         // Some kernels are built without dummy links; a bridge without ports works too.
-        ip(&["link", "add", LINK, "type", "bridge"]).await?;
+        run_ip(&["link", "add", LINK, "type", "bridge"]).await?;
     }
-    ip(&["address", "add", &format!("{ADDRESS}/32"), "scope", "global", "dev", LINK]).await?;
-    ip(&["link", "set", LINK, "up"]).await?;
-    let listed = ip(&["-oneline", "link", "show", LINK]).await?;
-    let index: i32 = listed.split(':').next().unwrap_or_default().parse().map_err(io::Error::other)?;
+    run_ip(&["address", "add", &format!("{ADDRESS}/32"), "scope", "global", "dev", LINK]).await?;
+    run_ip(&["link", "set", LINK, "up"]).await?;
+    let link_info = run_ip(&["-oneline", "link", "show", LINK]).await?;
+    let index: i32 = link_info.split(':').next().unwrap_or_default().parse().map_err(io::Error::other)?;
     let port = listeners.serve_redirected(ADDRESS, Some(ADDRESS.into()))?;
     // Routing comes first: a link with a server and nothing else would be sent every query of the host.
-    call(&bus, "SetLinkDefaultRoute", &(index, false)).await?;
-    call(&bus, "SetLinkDomains", &(index, vec![("consul", true), ("nomad", true)])).await?;
+    call_resolved(&bus, "SetLinkDefaultRoute", &(index, false)).await?;
+    call_resolved(&bus, "SetLinkDomains", &(index, vec![("consul", true), ("nomad", true)])).await?;
     for method in ["SetLinkDNSSEC", "SetLinkDNSOverTLS", "SetLinkLLMNR"] {
-        call(&bus, method, &(index, "no")).await?;
+        call_resolved(&bus, method, &(index, "no")).await?;
     }
-    call(&bus, "SetLinkDNSEx", &(index, vec![(AF_INET, ADDRESS.octets().to_vec(), port, "")])).await?;
+    call_resolved(&bus, "SetLinkDNSEx", &(index, vec![(AF_INET, ADDRESS.octets().to_vec(), port, "")])).await?;
     Ok(Some(Route(())))
 }
 
-async fn call<B>(bus: &zbus::Connection, method: &'static str, body: &B) -> Result<(), Box<zbus::Error>>
+async fn call_resolved<B>(bus: &zbus::Connection, method: &'static str, body: &B) -> Result<(), Box<zbus::Error>>
 where
     B: serde::Serialize + zbus::zvariant::DynamicType + Sync,
 {
@@ -99,7 +99,7 @@ where
     bus.call_method(Some(SERVICE), path, Some(interface), method, body).await.map(drop).map_err(Box::new)
 }
 
-async fn ip(arguments: &[&str]) -> io::Result<String> {
+async fn run_ip(arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new("ip");
     command.args(arguments).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").kill_on_drop(true);
     let output =

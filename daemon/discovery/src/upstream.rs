@@ -14,7 +14,7 @@ use nomadd_model::Redacted;
 use serde::de::DeserializeOwned;
 
 pub use self::http::{Endpoint, HttpClient, HttpError, Method, Request, Response, SetupError};
-pub use self::register::{AgentCheck, AgentService, CheckTarget, Desired, Registrar};
+pub use self::register::{AgentCheck, AgentService, CheckTarget, DesiredServices, Registrar};
 use crate::cache::Source;
 
 /// The `consul` block of an agent.
@@ -91,18 +91,18 @@ impl Consul {
 
     /// A source that reads the catalog of provider consul and the key-value store from Consul, and all other keys from
     /// the given fallback.
-    pub fn source(&self, others: Arc<dyn Source>) -> Arc<dyn Source> {
-        Arc::new(source::ConsulSource::new(self.clone(), others))
+    pub fn source(&self, fallback: Arc<dyn Source>) -> Arc<dyn Source> {
+        Arc::new(source::ConsulSource::new(self.clone(), fallback))
     }
 
     /// Returns what the Consul agent reports about itself.
-    pub async fn agent(&self) -> Result<AgentInfo, ConsulError> {
+    pub async fn agent_info(&self) -> Result<AgentInfo, ConsulError> {
         #[derive(serde::Deserialize)]
-        struct Answer {
+        struct AgentSelfResponse {
             #[serde(rename = "Config")]
             config: AgentInfo,
         }
-        Ok(parse::<Answer>(&self.send(self.request(Method::GET, "agent/self")).await?)?.config)
+        Ok(parse_body::<AgentSelfResponse>(&self.send(self.request(Method::GET, "agent/self")).await?)?.config)
     }
 
     fn request(&self, method: Method, path: &str) -> Request {
@@ -119,6 +119,6 @@ fn check_status(response: Response) -> Result<Response, ConsulError> {
     if response.status == 200 { Ok(response) } else { Err(ConsulError::Status(response.status, response.excerpt())) }
 }
 
-fn parse<T: DeserializeOwned>(response: &Response) -> Result<T, ConsulError> {
+fn parse_body<T: DeserializeOwned>(response: &Response) -> Result<T, ConsulError> {
     serde_json::from_slice(&response.body).map_err(|_| ConsulError::Malformed)
 }

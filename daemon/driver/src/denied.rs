@@ -7,17 +7,17 @@ use crate::schema::ConfigError;
 
 /// The user and group ID ranges that a driver's tasks may not run as.
 #[derive(Debug)]
-pub(crate) struct Denied {
+pub(crate) struct DeniedIds {
     driver: &'static str,
     uids: Vec<(u32, u32)>,
     gids: Vec<(u32, u32)>,
 }
 
-impl Denied {
+impl DeniedIds {
     /// Parses range lists such as `0,10-20`.
     pub(crate) fn new(driver: &'static str, uids: &str, gids: &str) -> Result<Self, ConfigError> {
-        let uids = ranges(driver, "denied_host_uids", uids)?;
-        Ok(Self { driver, uids, gids: ranges(driver, "denied_host_gids", gids)? })
+        let uids = parse_ranges(driver, "denied_host_uids", uids)?;
+        Ok(Self { driver, uids, gids: parse_ranges(driver, "denied_host_gids", gids)? })
     }
 
     /// Whether no ID is denied.
@@ -26,25 +26,25 @@ impl Denied {
     }
 
     /// Looks up a user by name or ID, and fails if the user or one of its groups is denied.
-    pub(crate) fn look_up(&self, text: &str) -> Result<User, PrepareError> {
-        let found = users::lookup(text).map_err(|error| match error {
+    pub(crate) fn lookup_user(&self, text: &str) -> Result<User, PrepareError> {
+        let user = users::lookup(text).map_err(|error| match error {
             UserError::UnknownUser(_) => PrepareError::UnknownUser(text.to_owned()),
             other => PrepareError::User { user: text.to_owned(), reason: nomadd_text::error_chain(&other) },
         })?;
         let denied = |kind, id, key| PrepareError::Denied { driver: self.driver, kind, id, key };
         let in_ranges =
             |ranges: &[(u32, u32)], id: u32| ranges.iter().any(|(first, last)| (*first..=*last).contains(&id));
-        if in_ranges(&self.uids, found.uid) {
-            return Err(denied("uid", found.uid, "denied_host_uids"));
+        if in_ranges(&self.uids, user.uid) {
+            return Err(denied("uid", user.uid, "denied_host_uids"));
         }
-        match std::iter::once(&found.gid).chain(&found.groups).find(|gid| in_ranges(&self.gids, **gid)) {
+        match std::iter::once(&user.gid).chain(&user.groups).find(|gid| in_ranges(&self.gids, **gid)) {
             Some(gid) => Err(denied("gid", *gid, "denied_host_gids")),
-            None => Ok(found),
+            None => Ok(user),
         }
     }
 }
 
-fn ranges(driver: &str, key: &str, text: &str) -> Result<Vec<(u32, u32)>, ConfigError> {
+fn parse_ranges(driver: &str, key: &str, text: &str) -> Result<Vec<(u32, u32)>, ConfigError> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
     parts
         .map(|part| {

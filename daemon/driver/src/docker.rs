@@ -1,7 +1,7 @@
 //! The `docker` driver, also registered as `oci` and `podman`. It needs no Docker daemon: `nomadd_oci` manages the
 //! images, and the executor runs the containers.
 //!
-//! `Docker::image` pulls a task's image and reports progress. `Docker::prepare` then creates the root file system and
+//! `Docker::ensure_image` pulls a task's image and reports progress. `Docker::prepare` then creates the root file system and
 //! builds the process specification.
 
 mod binds;
@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nomadd_oci::wire::{Recoverability, Request};
-use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, Puller, Secret, Store, root};
+use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, Puller, Secret, Store, rootfs};
 use nomadd_supervisor::{Handle, ProcessSpec, TaskHandleId};
-pub use nomadd_taskconfig::docker::NAMES;
+pub use nomadd_taskconfig::docker::DRIVER_NAMES;
 use nomadd_taskconfig::docker::image::ImageSource;
 use nomadd_taskconfig::docker::keys;
 use nomadd_text::error_chain;
@@ -38,11 +38,11 @@ use serde_json::Value;
 
 pub use self::binds::bind_sources;
 use crate::registry::PrepareError;
-use crate::schema::Reader;
+use crate::schema::ConfigReader;
 use crate::task::TaskContext;
 
 use lifecycle::ImageLifecycle;
-pub use lifecycle::wrap;
+pub use lifecycle::wrap_container;
 pub use settings::DockerConfig;
 
 /// The driver's name.
@@ -70,8 +70,9 @@ impl Docker {
     /// Opens the image store in `images`. Without a store or the image helper the driver is unavailable and reports
     /// why.
     pub fn new(config: &DockerConfig, images: Option<&Path>) -> Self {
-        let helper =
-            nomadd_oci::locate::find().map_err(|places| nomadd_runtime::program::missing("nomadd-image", &places));
+        let helper = nomadd_oci::locate::find().map_err(|searched_paths| {
+            nomadd_runtime::helper_binary::not_found_message("nomadd-image", &searched_paths)
+        });
         if let (Err(message), Some(_)) = (&helper, images) {
             tracing::warn!("containers and artifacts are unavailable: {message}");
         }
@@ -112,7 +113,7 @@ impl Docker {
             ("version", VERSION.to_owned()),
             ("os_type", "linux".to_owned()),
             ("privileged.enabled", self.config.allow_privileged.to_string()),
-            ("volumes.enabled", self.config.volumes.to_string()),
+            ("volumes.enabled", self.config.volumes_enabled.to_string()),
             ("runtimes", "runc".to_owned()),
         ]
     }
@@ -121,7 +122,7 @@ impl Docker {
     ///
     /// # Errors
     /// Fails if the configuration is invalid, or the image cannot be fetched or unpacked.
-    pub async fn image(
+    pub async fn ensure_image(
         &self,
         driver: &str,
         config: &Value,
@@ -129,7 +130,7 @@ impl Docker {
         mut emit: impl FnMut(DriverEvent),
     ) -> Result<Digest, PrepareError> {
         let puller = self.puller(driver)?;
-        let reader = Reader::interpolated(driver, &keys::KEYS, config)?;
+        let reader = ConfigReader::interpolated(driver, &keys::KEYS, config)?;
         keys::reject_unsupported(&reader)?;
         let source = ImageSource::read(&reader)?;
         let platform = Platform::host();
@@ -157,14 +158,22 @@ impl Docker {
                     helper: self.config.auth_helper.clone(),
                     soft_fail: source.soft_fail,
                 };
-                let mut access = self.config.registry_access(source.reference.registry());
+                let mut registry_access = self.config.registry_access(source.reference.registry());
                 if source.insecure {
-                    access.insecure.push(source.reference.registry().to_owned());
+                    registry_access.insecure.push(source.reference.registry().to_owned());
                 }
                 let idle_timeout = self.config.pull_activity_timeout.as_millis();
                 let idle_timeout_ms = u64::try_from(idle_timeout).unwrap_or(u64::MAX);
                 (
-                    Request::Pull { store, reference, platform, credentials, access, idle_timeout_ms, limits },
+                    Request::Pull {
+                        store,
+                        reference,
+                        platform,
+                        credentials,
+                        access: registry_access,
+                        idle_timeout_ms,
+                        limits,
+                    },
                     None,
                     "pull",
                 )
@@ -172,12 +181,12 @@ impl Docker {
         };
         let mut progress = ProgressReporter::new(image.clone());
         let max_duration = source.timeout.unwrap_or(self.config.image_pull_timeout);
-        let pulled = puller.pull(&request, archive, source.force_pull, max_duration, |pull_progress| {
-            if let Some(notice) = progress.next(pull_progress) {
-                emit(notice);
+        let pull = puller.pull(&request, archive, source.force_pull, max_duration, |pull_progress| {
+            if let Some(event) = progress.event_for(pull_progress) {
+                emit(event);
             }
         });
-        pulled.await.map_err(|error| image_error(operation, &image, error_chain(&error), error.recoverability()))
+        pull.await.map_err(|error| image_error(operation, &image, error_chain(&error), error.recoverability()))
     }
 
     /// Creates a fresh root file system from a pulled image. Returns the process specification and the container's
@@ -186,9 +195,9 @@ impl Docker {
         let puller = self.puller(driver)?;
         let store = puller.store();
         let config = std::mem::take(&mut task.config);
-        let config = Reader::interpolated(driver, &keys::KEYS, &config)?;
+        let config = ConfigReader::interpolated(driver, &keys::KEYS, &config)?;
         keys::reject_unsupported(&config)?;
-        let name = config.text("image");
+        let name = config.string("image");
         let collected_error =
             || image_error("find", &name, "it was just garbage collected".to_owned(), Recoverability::Recoverable);
         let host_error =
@@ -199,25 +208,25 @@ impl Docker {
             store.image(&digest, &Platform::host()).map_err(|error| host_error(&error))?.ok_or_else(collected_error)?;
         let id = task.id.cgroup_name();
         remote::unmount_all(store, &id).map_err(|error| host_error(&error))?;
-        let rootfs = root::make(store, &id, &image, puller.helper(), root::Layering::Overlay);
+        let rootfs = rootfs::create(store, &id, &image, puller.helper(), rootfs::Layering::Overlay);
         let rootfs = rootfs.map_err(|error| host_error(&error))?;
         drop(store_lock);
         let (settings, helper, root) = (&self.config, puller.helper(), rootfs.path.as_path());
         let spec = spec::SpecInputs { settings, store, helper, config: &config, image: &image.config, root };
-        let process = spec.process(task).inspect_err(|_| self.release(&id))?;
+        let process = spec.build(task).inspect_err(|_| self.release_container(&id))?;
         Ok((process, rootfs.path.parent().unwrap_or(&rootfs.path).to_owned()))
     }
 
     /// Returns the directory that holds a task's root file system and related files.
     fn container_directory(&self, id: &TaskHandleId) -> Option<PathBuf> {
         let puller = self.puller.as_ref().ok()?;
-        root::container_directory(puller.store(), &id.cgroup_name()).ok()
+        rootfs::container_directory(puller.store(), &id.cgroup_name()).ok()
     }
 
     /// Wraps the handle of a container that was adopted after an agent restart.
     pub fn recover_task(&self, id: &TaskHandleId, handle: Handle) -> Handle {
         match self.container_directory(id) {
-            Some(directory) => wrap(handle, directory),
+            Some(directory) => wrap_container(handle, directory),
             None => handle,
         }
     }
@@ -237,26 +246,27 @@ impl Docker {
 
     /// Removes the root file system of a task that has exited. Blocks.
     pub fn destroy_task(&self, id: &TaskHandleId) {
-        self.release(&id.cgroup_name());
+        self.release_container(&id.cgroup_name());
     }
 
-    fn release(&self, id: &str) {
+    fn release_container(&self, id: &str) {
         let Ok(puller) = &self.puller else { return };
         if let Err(error) = remote::unmount_all(puller.store(), id) {
             // The root file system is kept too, so that the next sweep retries.
             tracing::warn!(%error, id, "cannot unmount a container's volume");
-        } else if let Err(error) = root::release(puller.store(), id) {
+        } else if let Err(error) = rootfs::release(puller.store(), id) {
             tracing::warn!(error = error_chain(&error), id, "cannot remove a container's root file system");
         }
     }
 
     /// Removes root file systems that belong neither to `tasks` nor to another agent's allocation. Blocks.
-    pub fn sweep(&self, tasks: &[TaskHandleId], belongs_to_other_agent: impl Fn(&str) -> bool) {
+    pub fn remove_orphans(&self, tasks: &[TaskHandleId], belongs_to_other_agent: impl Fn(&str) -> bool) {
         let Ok(puller) = &self.puller else { return };
-        let known: std::collections::BTreeSet<String> = tasks.iter().map(TaskHandleId::cgroup_name).collect();
-        let is_orphan = |id: &String| !known.contains(id) && !id.split('.').next().is_some_and(&belongs_to_other_agent);
-        for id in root::list(puller.store()).into_iter().filter(is_orphan) {
-            self.release(&id);
+        let task_ids: std::collections::BTreeSet<String> = tasks.iter().map(TaskHandleId::cgroup_name).collect();
+        let is_orphan =
+            |id: &String| !task_ids.contains(id) && !id.split('.').next().is_some_and(&belongs_to_other_agent);
+        for id in rootfs::list(puller.store()).into_iter().filter(is_orphan) {
+            self.release_container(&id);
         }
     }
 
@@ -273,10 +283,14 @@ impl Docker {
     fn collect(&self, delay: Duration) {
         let Ok(puller) = &self.puller else { return };
         let delay = self.config.remove_images.then_some(delay);
-        let policy = nomadd_oci::store::Policy { delay, max_bytes: self.config.image_disk_limit };
-        match puller.store().collect(&policy, SystemTime::now()) {
-            Ok(Some(collected)) if collected.images + collected.layers > 0 => {
-                tracing::info!(images = collected.images, layers = collected.layers, "removed unused images");
+        let policy = nomadd_oci::store::GcPolicy { delay, max_bytes: self.config.image_disk_limit };
+        match puller.store().collect_garbage(&policy, SystemTime::now()) {
+            Ok(Some(collected)) if collected.removed_images + collected.removed_layers > 0 => {
+                tracing::info!(
+                    images = collected.removed_images,
+                    layers = collected.removed_layers,
+                    "removed unused images"
+                );
             }
             // Nothing was removed, or the store is locked; the next run retries.
             Ok(_) => {}
@@ -314,11 +328,11 @@ fn reopen_regular_file(path_handle: File) -> std::io::Result<File> {
 
 fn find_beneath(root: &Path, path: &Path) -> std::io::Result<File> {
     let root = rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    Ok(File::from(locate(&root, path, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?))
+    Ok(File::from(open_at(&root, path, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?))
 }
 
 /// Opens `path` relative to `root`, restricting symbolic links as `resolve_flags` specifies.
-fn locate(root: &OwnedFd, path: &Path, flags: OFlags, resolve_flags: ResolveFlags) -> rustix::io::Result<OwnedFd> {
+fn open_at(root: &OwnedFd, path: &Path, flags: OFlags, resolve_flags: ResolveFlags) -> rustix::io::Result<OwnedFd> {
     let open = || rustix::fs::openat2(root, path, flags, Mode::empty(), resolve_flags | ResolveFlags::NO_MAGICLINKS);
     // `openat2` returns `EAGAIN` if anything on the host was renamed during the lookup.
     let mut found = open();
@@ -331,10 +345,10 @@ fn locate(root: &OwnedFd, path: &Path, flags: OFlags, resolve_flags: ResolveFlag
     found
 }
 
-fn image_error(what: &'static str, image: &str, reason: String, recoverability: Recoverability) -> PrepareError {
+fn image_error(operation: &'static str, image: &str, reason: String, recoverability: Recoverability) -> PrepareError {
     let reason = nomadd_text::without_errno(&reason).into_owned();
     PrepareError::Image {
-        what,
+        operation,
         image: image.to_owned(),
         reason,
         recoverable: recoverability == Recoverability::Recoverable,
@@ -357,10 +371,10 @@ impl ProgressReporter {
         Self { image, started_at: now, reported_at: now }
     }
 
-    fn next(&mut self, progress: Progress) -> Option<DriverEvent> {
+    fn event_for(&mut self, progress: Progress) -> Option<DriverEvent> {
         // The interval grows with the elapsed time, so that a long pull does not displace all other task events.
-        let due = self.reported_at.elapsed() >= PROGRESS_INTERVAL.max((self.reported_at - self.started_at) / 2);
-        if !due {
+        let is_due = self.reported_at.elapsed() >= PROGRESS_INTERVAL.max((self.reported_at - self.started_at) / 2);
+        if !is_due {
             return None;
         }
         self.reported_at = std::time::Instant::now();
@@ -378,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_found_only_in_the_task_directory_or_the_shared_one() {
+    fn open_file_is_confined_to_the_task_and_shared_directories() {
         let allocation = std::env::temp_dir().join(format!("nomadd-files-{}", std::process::id()));
         let task = allocation.join("web");
         for (path, text) in [("web/local/a", "own"), ("web/b", "beside"), ("alloc/data/c", "shared"), ("db/d", "other")]

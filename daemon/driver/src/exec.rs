@@ -6,7 +6,7 @@ pub use nomadd_taskconfig::isolation::EXEC_KEYS as KEYS;
 
 use crate::isolation::{Isolation, IsolationConfig, Program};
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 use crate::task::TaskContext;
 
 /// The driver's name.
@@ -25,15 +25,15 @@ impl Exec {
     /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
-        let config = Reader::interpolated(NAME, &KEYS, &config)?;
-        let program = Program { file: config.text("command").into(), arguments: config.texts("args") };
+        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
+        let program = Program { file: config.string("command").into(), arguments: config.strings("args") };
         self.0.prepare(task, &config, program)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use nomadd_supervisor::container::{Access, Network, NewPrivileges, Pivot, Share};
+    use nomadd_supervisor::container::{Access, NamespaceMode, Network, NewPrivileges, RootSwitch};
     use nomadd_taskconfig::isolation;
     use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_gets_a_root_of_the_hosts_programs_and_its_own_directory() {
+    fn root_combines_host_binaries_with_the_task_directory() {
         let spec = default_spec(json!({"command": "sh", "args": ["-c", 1]}));
         assert_eq!(spec.argv, ["sh", "-c", "1"].map(std::ffi::OsString::from));
         let container = spec.container.unwrap();
@@ -58,10 +58,13 @@ mod tests {
         let usr = container.mounts.iter().find(|mount| mount.target.to_str() == Some("/usr")).unwrap();
         assert!(usr.access == Access::ReadOnly && usr.flags.nosuid);
         assert!(container.mounts.iter().any(|mount| mount.target.to_str() == Some("/alloc")));
-        let spaces = &container.namespaces;
-        assert_eq!((&spaces.pid, &spaces.ipc, &spaces.network), (&Share::Own, &Share::Own, &Network::Host));
+        let namespaces = &container.namespaces;
+        assert_eq!(
+            (&namespaces.pid, &namespaces.ipc, &namespaces.network),
+            (&NamespaceMode::Private, &NamespaceMode::Private, &Network::Host)
+        );
         assert_eq!(container.user.uid, nomadd_supervisor::users::lookup("nobody").unwrap().uid);
-        assert_eq!(container.pivot, Pivot::Root);
+        assert_eq!(container.pivot, RootSwitch::PivotRoot);
         assert_eq!(
             default_spec(json!({"command": "sh", "work_dir": "/srv/x"})).working_directory.to_str(),
             Some("/srv/x")
@@ -69,13 +72,13 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_the_hosts_where_the_job_or_the_agent_says_so() {
+    fn job_or_agent_can_select_host_namespaces() {
         let container =
             default_spec(json!({"command": "sh", "pid_mode": "host", "ipc_mode": "host"})).container.unwrap();
-        assert_eq!((container.namespaces.pid, container.namespaces.ipc), (Share::Host, Share::Host));
+        assert_eq!((container.namespaces.pid, container.namespaces.ipc), (NamespaceMode::Host, NamespaceMode::Host));
         let agent = IsolationConfig { default_pid_mode: "host".into(), no_pivot_root: true, ..Default::default() };
         let container = prepare(&agent, json!({"command": "sh"})).unwrap().container.unwrap();
-        assert_eq!((container.namespaces.pid, container.pivot), (Share::Host, Pivot::Chroot));
+        assert_eq!((container.namespaces.pid, container.pivot), (NamespaceMode::Host, RootSwitch::Chroot));
         let error = prepare(&agent, json!({"command": "sh", "pid_mode": "own"})).unwrap_err();
         assert!(
             error.contains("\"pid_mode\" of driver \"exec\" must be \"private\" or \"host\", not \"own\""),
@@ -84,14 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_are_the_usual_ones_changed_as_the_job_asks_and_the_agent_allows() {
+    fn capabilities_follow_cap_add_cap_drop_and_allow_caps() {
         let container =
             default_spec(json!({"command": "sh", "cap_drop": ["all"], "cap_add": ["sys_chroot"]})).container.unwrap();
         assert_eq!(container.capabilities, ["CAP_SYS_CHROOT".to_owned()].into());
-        assert_eq!(container.ambient, ["CAP_SYS_CHROOT".to_owned()].into());
+        assert_eq!(container.ambient_capabilities, ["CAP_SYS_CHROOT".to_owned()].into());
         let container = default_spec(json!({"command": "sh"})).container.unwrap();
         assert_eq!(container.capabilities.len(), 13);
-        assert_eq!(container.ambient, ["CAP_NET_BIND_SERVICE".to_owned()].into());
+        assert_eq!(container.ambient_capabilities, ["CAP_NET_BIND_SERVICE".to_owned()].into());
         let error =
             prepare(&IsolationConfig::default(), json!({"command": "sh", "cap_add": ["SYS_ADMIN"]})).unwrap_err();
         assert!(error.contains("requests CAP_SYS_ADMIN, which the agent's allow_caps of driver \"exec\""), "{error}");
@@ -113,18 +116,18 @@ mod tests {
             task.user = user.map(str::to_owned);
             Exec::new(agent).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
-        let default_value = IsolationConfig::default();
+        let defaults = IsolationConfig::default();
         for capability in ["dac_override", "setuid", "setgid", "setfcap", "chown", "kill", "mknod"] {
-            let error = prepare_with(&default_value, None, capability).unwrap_err();
+            let error = prepare_with(&defaults, None, capability).unwrap_err();
             assert!(error.contains("which the agent's allow_caps of driver \"exec\" does not include"), "{error}");
-            let named = IsolationConfig { allow_caps: Some(vec![capability.into()]), ..Default::default() };
+            let allowing = IsolationConfig { allow_caps: Some(vec![capability.into()]), ..Default::default() };
             assert_eq!(
-                (prepare_with(&default_value, Some("root"), capability), prepare_with(&named, None, capability)),
+                (prepare_with(&defaults, Some("root"), capability), prepare_with(&allowing, None, capability)),
                 (Ok(()), Ok(()))
             );
         }
         for user in ["nobody:root", "4711:0"] {
-            let error = prepare_with(&default_value, Some(user), "kill").unwrap_err();
+            let error = prepare_with(&defaults, Some(user), "kill").unwrap_err();
             assert!(error.ends_with("the user's own groups"), "{error}");
         }
     }
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_that_no_node_could_start_is_rejected_at_registration() {
+    fn invalid_configuration_is_rejected_at_registration() {
         for (config, reason) in [
             (json!({"pid_mode": "hots"}), "must be \"private\" or \"host\", not \"hots\""),
             (json!({"cap_add": ["nett"]}), "contains \"nett\", which is not a capability"),
@@ -186,10 +189,11 @@ mod tests {
         ] {
             let mut config = config;
             config["command"] = json!("sh");
-            let error = isolation::check(&Reader::as_written(NAME, &KEYS, &config).unwrap()).unwrap_err().to_string();
+            let error =
+                isolation::check(&ConfigReader::as_written(NAME, &KEYS, &config).unwrap()).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
-        let open = json!({"command": "sh", "pid_mode": "${meta.mode}", "work_dir": "${NOMAD_TASK_DIR}"});
-        assert!(isolation::check(&Reader::as_written(NAME, &KEYS, &open).unwrap()).is_ok());
+        let uninterpolated = json!({"command": "sh", "pid_mode": "${meta.mode}", "work_dir": "${NOMAD_TASK_DIR}"});
+        assert!(isolation::check(&ConfigReader::as_written(NAME, &KEYS, &uninterpolated).unwrap()).is_ok());
     }
 }

@@ -41,7 +41,7 @@ pub fn is_inherited(name: &str, driver: &str, user: &str) -> bool {
     }
 }
 
-/// The variables that [`fill`] has set. The client interpolates before the user is known, so references to them remain.
+/// The variables that [`set_login_variables`] has set. The client interpolates before the user is known, so references to them remain.
 #[derive(Debug, Default)]
 pub(crate) struct LoginVariables(Vec<(&'static str, String)>);
 
@@ -53,7 +53,7 @@ impl LoginVariables {
 }
 
 /// Sets the login variables that the job has not set, and interpolates them in the other variables.
-pub(crate) fn fill(env: &mut BTreeMap<String, String>, user: &User) -> LoginVariables {
+pub(crate) fn set_login_variables(env: &mut BTreeMap<String, String>, user: &User) -> LoginVariables {
     let missing = user.login_variables().into_iter().filter(|(name, _)| !env.contains_key(*name));
     let login = LoginVariables(missing.collect());
     for value in env.values_mut() {
@@ -68,12 +68,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_of_another_user_gets_that_users_variables_unless_the_job_sets_them() {
+    fn login_variables_describe_the_task_user_unless_the_job_sets_them() {
         let user = User { name: Some("web".into()), uid: 33, gid: 33, groups: Vec::new(), home: Some("/srv".into()) };
         let mut env = BTreeMap::from(
             [("LOGNAME", "own"), ("CACHE", "${HOME}/.cache")].map(|(name, value)| (name.to_owned(), value.to_owned())),
         );
-        let login = fill(&mut env, &user);
+        let login = set_login_variables(&mut env, &user);
         assert_eq!(
             ["HOME", "USER", "LOGNAME", "CACHE"].map(|name| env[name].as_str()),
             ["/srv", "web", "own", "/srv/.cache"]

@@ -7,27 +7,29 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use nomadd_supervisor::container::{
-    Access, ContainerSpec, ContainerUser, DEFAULT_CAPABILITIES, Mount, MountFlags, Network, NewPrivileges, Pivot,
-    Seccomp, Share,
+    Access, ContainerSpec, ContainerUser, DEFAULT_CAPABILITIES, Mount, MountFlags, NamespaceMode, Network,
+    NewPrivileges, RootSwitch, Seccomp,
 };
 use nomadd_supervisor::{ProcessSpec, users};
 use nomadd_taskconfig::capability;
-use nomadd_taskconfig::isolation::{Mode, check, is_normal_absolute, mode, named_capabilities, work_dir};
+use nomadd_taskconfig::isolation::{
+    IsolationMode, check, is_normal_absolute, namespace_mode, read_capabilities, work_dir,
+};
 use nomadd_taskconfig::resources::ResourceOptions;
 use nomadd_text::error_chain;
 
-use crate::denied::Denied;
+use crate::denied::DeniedIds;
 use crate::identity;
 use crate::registry::PrepareError;
 use crate::resources;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 use crate::task::{TaskContext, TaskVolume};
 
 /// The host directories in a task's root if `chroot_env` is not set.
-const DEFAULT_ROOT: [&str; 9] =
+const DEFAULT_CHROOT_DIRS: [&str; 9] =
     ["/bin", "/etc", "/lib", "/lib32", "/lib64", "/run/resolvconf", "/run/systemd/resolve", "/sbin", "/usr"];
 
-const RESOLVER: &str = "/etc/resolv.conf";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// The user of a task that sets no `user`.
 const DEFAULT_USER: &str = "nobody";
@@ -70,14 +72,14 @@ pub struct IsolationConfig {
 #[derive(Debug)]
 pub(crate) struct Isolation {
     driver: &'static str,
-    pivot: Pivot,
-    pid: Mode,
-    ipc: Mode,
+    pivot: RootSwitch,
+    pid: IsolationMode,
+    ipc: IsolationMode,
     allowed: BTreeSet<&'static str>,
     /// The capabilities of `allowed` that only root may have.
     root_only: &'static [&'static str],
-    denied: Denied,
-    root: Vec<(PathBuf, PathBuf)>,
+    denied: DeniedIds,
+    chroot_dirs: Vec<(PathBuf, PathBuf)>,
 }
 
 /// The program of an isolated task and its arguments.
@@ -106,18 +108,17 @@ impl Isolation {
             reason,
             suggestion: None,
         };
-        let mode = |key, word: &str| match word {
-            "" => Ok(Mode::Private),
-            word => {
-                Mode::parse(word).ok_or_else(|| error(key, format!("must be \"private\" or \"host\", not {word:?}")))
-            }
+        let mode = |key, value: &str| match value {
+            "" => Ok(IsolationMode::Private),
+            value => IsolationMode::parse(value)
+                .ok_or_else(|| error(key, format!("must be \"private\" or \"host\", not {value:?}"))),
         };
         let allowed = match allow_caps {
             None => DEFAULT_CAPABILITIES.into(),
-            Some(names) => capability::read(names).map_err(|reason| error("allow_caps", reason))?,
+            Some(names) => capability::parse(names).map_err(|reason| error("allow_caps", reason))?,
         };
         let entries: Vec<(PathBuf, PathBuf)> = if chroot_env.is_empty() {
-            DEFAULT_ROOT.map(|path| (path.into(), path.into())).into()
+            DEFAULT_CHROOT_DIRS.map(|path| (path.into(), path.into())).into()
         } else {
             chroot_env.iter().map(|(from, to)| (from.into(), to.into())).collect()
         };
@@ -128,13 +129,13 @@ impl Isolation {
         }
         Ok(Self {
             driver,
-            pivot: if *no_pivot_root { Pivot::Chroot } else { Pivot::Root },
+            pivot: if *no_pivot_root { RootSwitch::Chroot } else { RootSwitch::PivotRoot },
             pid: mode("default_pid_mode", default_pid_mode)?,
             ipc: mode("default_ipc_mode", default_ipc_mode)?,
             allowed,
             root_only: if allow_caps.is_none() { ROOT_EQUIVALENT } else { &[] },
-            denied: Denied::new(driver, denied_host_uids, denied_host_gids)?,
-            root: entries,
+            denied: DeniedIds::new(driver, denied_host_uids, denied_host_gids)?,
+            chroot_dirs: entries,
         })
     }
 
@@ -142,7 +143,7 @@ impl Isolation {
     pub(crate) fn prepare(
         &self,
         task: TaskContext,
-        config: &Reader<'_>,
+        config: &ConfigReader<'_>,
         program: Program,
     ) -> Result<ProcessSpec, PrepareError> {
         let TaskContext {
@@ -169,7 +170,7 @@ impl Isolation {
                 let reason = format!("cannot be combined with the task's user = {user:?}");
                 return Err(config.error("dynamic_user", &reason).into());
             }
-            (None, true) => users::dynamic(&id)
+            (None, true) => users::pick_dynamic_user(&id)
                 .map_err(|error| PrepareError::User { user: "(dynamic_user)".into(), reason: error_chain(&error) })?,
             // With a group such as `shadow`, any user could read protected files of the host.
             (Some(user), false) if user.contains(':') => {
@@ -177,16 +178,16 @@ impl Isolation {
                     "USER:GROUP is not supported, because the task always gets the user's own groups".to_owned();
                 return Err(PrepareError::User { user, reason });
             }
-            (user, false) => self.denied.look_up(user.as_deref().unwrap_or(DEFAULT_USER))?,
+            (user, false) => self.denied.lookup_user(user.as_deref().unwrap_or(DEFAULT_USER))?,
         };
-        let login = identity::fill(&mut env, &user);
+        let login = identity::set_login_variables(&mut env, &user);
         let working_directory = work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
-        container.namespaces.pid = share(mode(config, "pid_mode")?.unwrap_or(self.pid));
-        container.namespaces.ipc = share(mode(config, "ipc_mode")?.unwrap_or(self.ipc));
-        container.namespaces.uts = Share::Host;
+        container.namespaces.pid = to_share(namespace_mode(config, "pid_mode")?.unwrap_or(self.pid));
+        container.namespaces.ipc = to_share(namespace_mode(config, "ipc_mode")?.unwrap_or(self.ipc));
+        container.namespaces.uts = NamespaceMode::Host;
         if let Some(name) = network.hostname {
-            container.namespaces.uts = Share::Own;
+            container.namespaces.uts = NamespaceMode::Private;
             container.hostname = Some(name);
         }
         if let Some(namespace) = network.namespace {
@@ -194,13 +195,17 @@ impl Isolation {
         }
         // Host links are followed, so a /bin that links to /usr/bin works. The binds are nosuid because setuid programs
         // trust the rest of the root, such as a bus socket in /run, which the task controls.
-        let host = self.root.iter().filter(|(from, _)| from.exists());
+        let host = self.chroot_dirs.iter().filter(|(from, _)| from.exists());
         let flags = MountFlags { nosuid: true, noexec: false };
         container.mounts.extend(host.map(|(from, to)| Mount { flags, ..Mount::bind(from, to, Access::ReadOnly) }));
         let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
-        container.mounts.push(Mount::beneath(allocation, &alloc_directory, "/alloc"));
-        if !network.files.iter().any(|(_, to)| to == Path::new(RESOLVER)) {
-            container.mounts.extend(fs::canonicalize(RESOLVER).ok().and_then(|real| resolver(real, &self.root)));
+        container.mounts.push(Mount::bind_beneath(allocation, &alloc_directory, "/alloc"));
+        if !network.files.iter().any(|(_, to)| to == Path::new(RESOLV_CONF)) {
+            container.mounts.extend(
+                fs::canonicalize(RESOLV_CONF)
+                    .ok()
+                    .and_then(|canonical| resolv_conf_mount(canonical, &self.chroot_dirs)),
+            );
         }
         for (from, to) in network.files {
             container.mounts.push(Mount::bind(from, to, Access::ReadOnly));
@@ -209,18 +214,18 @@ impl Isolation {
         container.mounts.extend(volume_mounts(volumes)?);
         // `private` holds the agent's files for the task, which the task must not see.
         container.masked_paths.push("/private".into());
-        let (all, ambient) = self.capabilities(config, user.uid)?;
-        container.capabilities = all;
-        container.ambient = ambient;
+        let (bounding, ambient) = self.capabilities(config, user.uid)?;
+        container.capabilities = bounding;
+        container.ambient_capabilities = ambient;
         let is_dynamic = config.is_true("dynamic_user");
         container.user = ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups, is_dynamic };
-        container.search = vec!["/local".into(), "/".into()];
+        container.search_dirs = vec!["/local".into(), "/".into()];
         container.pivot = self.pivot;
         // A root task of the same job may have left a setuid binary in a volume or in a sticky `/local`.
         if user.uid != 0 || config.is_true("no_new_privileges") {
             container.new_privileges = NewPrivileges::Deny;
         }
-        if config.text("seccomp") == "default" {
+        if config.string("seccomp") == "default" {
             container.seccomp = Seccomp::Default;
         }
         let Program { file, arguments } = program;
@@ -251,30 +256,30 @@ impl Isolation {
     }
 
     /// Validates the configuration, including the keys that depend on `allow_caps`.
-    fn check(&self, config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
-        let wanted = check(config)?;
-        if let Some((key, what)) = wanted.cpu_priority_key()
+    fn check(&self, config: &ConfigReader<'_>) -> Result<ResourceOptions, ConfigError> {
+        let options = check(config)?;
+        if let Some((key, effect)) = options.cpu_priority_key()
             && !self.allowed.contains("CAP_SYS_NICE")
         {
             let driver = self.driver;
             let reason =
-                format!("{what}, but the agent's allow_caps of driver {driver:?} does not include CAP_SYS_NICE");
+                format!("{effect}, but the agent's allow_caps of driver {driver:?} does not include CAP_SYS_NICE");
             return Err(config.error(key, &reason));
         }
-        Ok(wanted)
+        Ok(options)
     }
 
     /// Returns the bounding set and the ambient set. A non-root user starts with `CAP_NET_BIND_SERVICE` and what
     /// `cap_add` names.
     fn capabilities(
         &self,
-        config: &Reader<'_>,
+        config: &ConfigReader<'_>,
         uid: u32,
     ) -> Result<(BTreeSet<String>, BTreeSet<String>), PrepareError> {
-        let (mut added, dropped) = (named_capabilities(config, "cap_add")?, named_capabilities(config, "cap_drop")?);
+        let (mut added, dropped) = (read_capabilities(config, "cap_add")?, read_capabilities(config, "cap_drop")?);
         let mut allowed = self.allowed.clone();
         allowed.retain(|name| uid == 0 || !self.root_only.contains(name));
-        if config.texts("cap_add").iter().any(|name| is_all(name)) {
+        if config.strings("cap_add").iter().any(|name| is_all(name)) {
             added = allowed.clone();
         }
         let missing: Vec<_> = added.difference(&allowed).copied().collect();
@@ -284,19 +289,19 @@ impl Isolation {
                 format!("requests {names}, which the agent's allow_caps of driver {driver:?} does not include");
             return Err(config.error("cap_add", &reason).into());
         }
-        let default_value = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed.contains(name));
-        let mut all: BTreeSet<&str> = default_value.filter(|name| !dropped.contains(name)).collect();
-        all.extend(&added);
+        let defaults = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed.contains(name));
+        let mut bounding: BTreeSet<&str> = defaults.filter(|name| !dropped.contains(name)).collect();
+        bounding.extend(&added);
         let is_ambient = |name: &&str| *name == "CAP_NET_BIND_SERVICE" || added.contains(name);
-        let ambient = all.iter().copied().filter(is_ambient).map(str::to_owned).collect();
-        Ok((all.into_iter().map(str::to_owned).collect(), ambient))
+        let ambient = bounding.iter().copied().filter(is_ambient).map(str::to_owned).collect();
+        Ok((bounding.into_iter().map(str::to_owned).collect(), ambient))
     }
 }
 
 /// Returns a bind for the host's `resolv.conf` if it links to a directory that is not in the task's root.
-fn resolver(real: PathBuf, root: &[(PathBuf, PathBuf)]) -> Option<Mount> {
-    let is_visible = root.iter().any(|(from, to)| from == to && real.starts_with(from));
-    (!is_visible).then(|| Mount::bind(real, RESOLVER, Access::ReadOnly))
+fn resolv_conf_mount(canonical: PathBuf, chroot_dirs: &[(PathBuf, PathBuf)]) -> Option<Mount> {
+    let is_visible = chroot_dirs.iter().any(|(from, to)| from == to && canonical.starts_with(from));
+    (!is_visible).then(|| Mount::bind(canonical, RESOLV_CONF, Access::ReadOnly))
 }
 
 /// The mounts of a task's volumes in a container.
@@ -312,20 +317,20 @@ pub(crate) fn volume_mounts(volumes: Vec<TaskVolume>) -> Result<Vec<Mount>, Prep
         Ok(Mount { propagation, ..Mount::bind(source, target, access) })
     };
     let mut mounts = volumes.into_iter().map(mount).collect::<Result<Vec<_>, _>>()?;
-    outermost_first(&mut mounts);
+    sort_outermost_first(&mut mounts);
     Ok(mounts)
 }
 
 /// Sorts parents before their children, which they would otherwise hide.
-pub(crate) fn outermost_first(mounts: &mut [Mount]) {
+pub(crate) fn sort_outermost_first(mounts: &mut [Mount]) {
     mounts.sort_by_key(|mount| mount.target.components().count());
 }
 
 /// Converts a namespace mode to the supervisor's type.
-pub(crate) fn share(mode: Mode) -> Share {
+pub(crate) fn to_share(mode: IsolationMode) -> NamespaceMode {
     match mode {
-        Mode::Private => Share::Own,
-        Mode::Host => Share::Host,
+        IsolationMode::Private => NamespaceMode::Private,
+        IsolationMode::Host => NamespaceMode::Host,
     }
 }
 
@@ -338,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_path_is_a_place_below_the_root_and_nothing_else() {
+    fn is_normal_absolute_accepts_only_normalized_paths_below_root() {
         let injected = "/x\0rw\0private\0\0bind\0/etc\0below";
         for (path, expected) in [("/a/b", true), ("/", false), ("a", false), ("/a/../b", false), (injected, false)] {
             assert_eq!(is_normal_absolute(Path::new(path)), expected, "{path:?}");
@@ -346,12 +351,12 @@ mod tests {
     }
 
     #[test]
-    fn a_resolver_file_that_the_root_does_not_show_is_bound() {
-        let root = DEFAULT_ROOT.map(|path| (PathBuf::from(path), PathBuf::from(path)));
-        for shown in ["/etc/resolv.conf", "/run/systemd/resolve/stub-resolv.conf"] {
-            assert_eq!(resolver(shown.into(), &root), None);
+    fn resolv_conf_outside_the_chroot_is_bind_mounted() {
+        let root = DEFAULT_CHROOT_DIRS.map(|path| (PathBuf::from(path), PathBuf::from(path)));
+        for visible in ["/etc/resolv.conf", "/run/systemd/resolve/stub-resolv.conf"] {
+            assert_eq!(resolv_conf_mount(visible.into(), &root), None);
         }
-        let mount = resolver("/run/netconfig/resolv.conf".into(), &root).unwrap();
+        let mount = resolv_conf_mount("/run/netconfig/resolv.conf".into(), &root).unwrap();
         assert_eq!(mount, Mount::bind("/run/netconfig/resolv.conf", "/etc/resolv.conf", Access::ReadOnly));
     }
 }

@@ -10,7 +10,7 @@ pub use nomadd_taskconfig::isolation::JAVA_KEYS as KEYS;
 
 use crate::isolation::{Isolation, IsolationConfig, Program};
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 use crate::task::TaskContext;
 
 /// The driver's name.
@@ -39,7 +39,7 @@ pub struct Version {
 impl Java {
     /// Validates the plugin configuration and detects the host's JVM.
     pub fn new(config: &IsolationConfig) -> Result<Self, ConfigError> {
-        Ok(Self { isolation: Isolation::new(NAME, config)?, version: detect() })
+        Ok(Self { isolation: Isolation::new(NAME, config)?, version: detect_version() })
     }
 
     /// Returns the JVM's version, or `None` if the host has no JVM.
@@ -50,31 +50,31 @@ impl Java {
     /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
-        let config = Reader::interpolated(NAME, &KEYS, &config)?;
+        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
         let arguments = arguments(&config)?;
         self.isolation.prepare(task, &config, Program { file: JAVA.into(), arguments })
     }
 }
 
 /// Builds the arguments in Nomad's order: JVM options, class path, JAR, class, task arguments.
-fn arguments(config: &Reader<'_>) -> Result<Vec<String>, ConfigError> {
-    let (class, class_path, jar) = (config.text("class"), config.text("class_path"), config.text("jar_path"));
+fn arguments(config: &ConfigReader<'_>) -> Result<Vec<String>, ConfigError> {
+    let (class, class_path, jar) = (config.string("class"), config.string("class_path"), config.string("jar_path"));
     if class.is_empty() && jar.is_empty() {
         return Err(config.error("jar_path", "must be set unless class is"));
     }
-    let mut arguments = config.texts("jvm_options");
+    let mut arguments = config.strings("jvm_options");
     for (flag, value) in [(Some("-cp"), class_path), (Some("-jar"), jar), (None, class)] {
         if !value.is_empty() {
             arguments.extend(flag.map(str::to_owned));
             arguments.push(value);
         }
     }
-    arguments.extend(config.texts("args"));
+    arguments.extend(config.strings("args"));
     Ok(arguments)
 }
 
 /// Detects the JVM from its `release` file, or else by running it once.
-fn detect() -> Option<Version> {
+fn detect_version() -> Option<Version> {
     let path = std::env::var("PATH").ok();
     let java = program::find(JAVA, Path::new("/"), &[], path.as_deref()).ok()?;
     read_release_file(&java).or_else(|| {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_or_a_class_becomes_a_command_line() {
+    fn builds_the_command_line_for_a_jar_or_a_class() {
         let config = json!({"jar_path": "local/a.jar", "jvm_options": ["-Xmx5m"], "args": ["x", "y"]});
         assert_eq!(argv(config).unwrap(), ["java", "-Xmx5m", "-jar", "local/a.jar", "x", "y"]);
         let config = json!({"class": "Main", "class_path": "/local/c", "args": "x"});

@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// The driver's name.
 pub const NAME: &str = "mock_driver";
@@ -43,15 +43,15 @@ struct Output {
     stream: Stream,
     text: String,
     repeat: u64,
-    every: Duration,
+    interval: Duration,
 }
 
 impl MockSpec {
     /// Reads a task's configuration.
     pub fn read(id: TaskHandleId, config: &Value, log: LogSpec) -> Result<Self, ConfigError> {
-        let config = Reader::interpolated(NAME, &KEYS, config)?;
-        let non_empty_text = |key: &str| Some(config.text(key)).filter(|text| !text.is_empty());
-        let time = |key: &str| config.time(key).unwrap_or_default();
+        let config = ConfigReader::interpolated(NAME, &KEYS, config)?;
+        let non_empty_text = |key: &str| Some(config.string(key)).filter(|text| !text.is_empty());
+        let time = |key: &str| config.duration(key).unwrap_or_default();
         let read_i32 = |key: &str| {
             let number = config.number(key).unwrap_or(0);
             i32::try_from(number).map_err(|_| config.error(key, &format!("is out of range: {number}")))
@@ -61,7 +61,7 @@ impl MockSpec {
             if let Some(text) = non_empty_text(&format!("{stream}_string")) {
                 let repeat = config.number(&format!("{stream}_repeat")).unwrap_or(0);
                 let repeat = u64::try_from(repeat).unwrap_or(0);
-                output.push(Output { stream, text, repeat, every: time(&format!("{stream}_repeat_duration")) });
+                output.push(Output { stream, text, repeat, interval: time(&format!("{stream}_repeat_duration")) });
             }
         }
         let recoverable = config.is_true("start_error_recoverable");
@@ -71,7 +71,7 @@ impl MockSpec {
             start_error: non_empty_text("start_error").map(|message| (message, recoverable)),
             start_block_for: time("start_block_for"),
             kill_after: time("kill_after"),
-            plugin_exit_after: config.time("plugin_exit_after"),
+            plugin_exit_after: config.duration("plugin_exit_after"),
             run_for: time("run_for"),
             exit_code: read_i32("exit_code")?,
             exit_signal: read_i32("exit_signal")?,
@@ -98,69 +98,74 @@ impl MockSpec {
     pub fn resume(mut self, runtime: &Runtime, started_at: Time) -> Handle {
         let elapsed = runtime.clock.now().since(started_at).to_std();
         self.output.clear();
-        let rest = self.run_for.saturating_sub(elapsed);
-        self.run(runtime, started_at, rest)
+        let remaining = self.run_for.saturating_sub(elapsed);
+        self.run(runtime, started_at, remaining)
     }
 
     fn run(self, runtime: &Runtime, started_at: Time, run_for: Duration) -> Handle {
-        let (exit, ended) = watch::channel(None);
-        let (stops, inbox) = mpsc::channel(4);
-        let mock = Mock {
+        let (exit_tx, exit_rx) = watch::channel(None);
+        let (stop_tx, stop_rx) = mpsc::channel(4);
+        let mock = MockProcess {
             started_at,
             kill_after: self.kill_after,
             signal_error: self.signal_error.clone(),
-            exit: ended,
-            stops,
+            exit: exit_rx,
+            stop_tx,
         };
         let clock = runtime.clock.clone();
-        let writing = runtime.clone();
+        let task_runtime = runtime.clone();
         let future = async move {
-            let mut status = self.simulate(run_for, inbox, &writing).await;
+            let mut status = self.simulate(run_for, stop_rx, &task_runtime).await;
             status.finished_at = clock.now();
-            exit.send_replace(Some(status));
+            exit_tx.send_replace(Some(status));
         };
         runtime.tasks.spawn(TaskKind::Supervision, future);
         Handle::new(mock)
     }
 
-    async fn simulate(&self, run_for: Duration, mut stops: mpsc::Receiver<Stop>, runtime: &Runtime) -> ExitStatus {
+    async fn simulate(
+        &self,
+        run_for: Duration,
+        mut stop_rx: mpsc::Receiver<StopRequest>,
+        runtime: &Runtime,
+    ) -> ExitStatus {
         let start = Instant::now();
-        let end = start + run_for;
-        let plugin_end = self.plugin_exit_after.map(|after| start + after);
+        let exit_at = start + run_for;
+        let plugin_exit_at = self.plugin_exit_after.map(|delay| start + delay);
         let mut killed_at: Option<(Instant, StopOutcome)> = None;
-        let mut stopped = false;
-        let mut writing = Box::pin(self.write(runtime));
-        let mut wrote = self.output.is_empty();
+        let mut stop_rx_closed = false;
+        let mut writing = Box::pin(self.write_output(runtime));
+        let mut output_done = self.output.is_empty();
         loop {
             tokio::select! {
                 // Output is polled first, so that a task with a zero run time still writes it.
                 biased;
-                () = &mut writing, if !wrote => wrote = true,
-                stop = stops.recv(), if !stopped => match stop {
-                    None => stopped = true,
-                    Some(Stop { after, how }) => {
-                        let at = Instant::now() + after;
-                        if killed_at.is_none_or(|(earlier, _)| at < earlier) {
-                            killed_at = Some((at, how));
+                () = &mut writing, if !output_done => output_done = true,
+                stop = stop_rx.recv(), if !stop_rx_closed => match stop {
+                    None => stop_rx_closed = true,
+                    Some(StopRequest { delay, outcome }) => {
+                        let deadline = Instant::now() + delay;
+                        if killed_at.is_none_or(|(earlier, _)| deadline < earlier) {
+                            killed_at = Some((deadline, outcome));
                         }
                     }
                 },
-                () = sleep_until(killed_at.map_or(end, |(at, _)| at)), if killed_at.is_some() => {
+                () = sleep_until(killed_at.map_or(exit_at, |(deadline, _)| deadline)), if killed_at.is_some() => {
                     return match killed_at {
                         Some((_, StopOutcome::Killed)) => ExitStatus { exit_code: 137, signal: 9, ..ExitStatus::default() },
-                        _ => self.end(),
+                        _ => self.configured_status(),
                     };
                 }
-                () = sleep_until(plugin_end.unwrap_or(end)), if plugin_end.is_some() => {
+                () = sleep_until(plugin_exit_at.unwrap_or(exit_at)), if plugin_exit_at.is_some() => {
                     let error = Some("plugin has shut down".to_owned());
                     return ExitStatus { exit_code: -1, error, ..ExitStatus::default() };
                 }
-                () = sleep_until(end) => return self.end(),
+                () = sleep_until(exit_at) => return self.configured_status(),
             }
         }
     }
 
-    fn end(&self) -> ExitStatus {
+    fn configured_status(&self) -> ExitStatus {
         ExitStatus {
             exit_code: self.exit_code,
             signal: self.exit_signal,
@@ -169,20 +174,20 @@ impl MockSpec {
         }
     }
 
-    async fn write(&self, runtime: &Runtime) {
-        let mut due: Vec<(Instant, usize, u64)> =
+    async fn write_output(&self, runtime: &Runtime) {
+        let mut schedule: Vec<(Instant, usize, u64)> =
             (0..self.output.len()).map(|index| (Instant::now(), index, 0)).collect();
-        while let Some(next) = (0..due.len()).min_by_key(|index| due[*index].0) {
-            let (at, index, count) = due[next];
+        while let Some(next) = (0..schedule.len()).min_by_key(|index| schedule[*index].0) {
+            let (deadline, index, count) = schedule[next];
             if count > 0 {
-                sleep_until(at).await;
+                sleep_until(deadline).await;
             }
             let output = &self.output[index];
             self.append(output, runtime).await;
             if count < output.repeat {
-                due[next] = (at + output.every, index, count + 1);
+                schedule[next] = (deadline + output.interval, index, count + 1);
             } else {
-                due.swap_remove(next);
+                schedule.swap_remove(next);
             }
         }
     }
@@ -204,9 +209,9 @@ impl MockSpec {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Stop {
-    after: Duration,
-    how: StopOutcome,
+struct StopRequest {
+    delay: Duration,
+    outcome: StopOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -217,32 +222,32 @@ enum StopOutcome {
     Killed,
 }
 
-struct Mock {
+struct MockProcess {
     started_at: Time,
     kill_after: Duration,
     signal_error: Option<String>,
     exit: watch::Receiver<Option<ExitStatus>>,
-    stops: mpsc::Sender<Stop>,
+    stop_tx: mpsc::Sender<StopRequest>,
 }
 
-impl Mock {
-    async fn end(&self, stop: Stop) -> Result<(), SignalError> {
+impl MockProcess {
+    async fn request_stop(&self, stop: StopRequest) -> Result<(), SignalError> {
         if self.exit.borrow().is_some() {
-            return Err(SignalError::Ended);
+            return Err(SignalError::TaskExited);
         }
-        self.stops.send(stop).await.map_err(|_| SignalError::Ended)
+        self.stop_tx.send(stop).await.map_err(|_| SignalError::TaskExited)
     }
 }
 
 #[async_trait]
-impl Process for Mock {
-    fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
+impl Process for MockProcess {
+    fn watch_exit(&self) -> watch::Receiver<Option<ExitStatus>> {
         self.exit.clone()
     }
 
     async fn signal(&self, signal: i32) -> Result<(), SignalError> {
         if self.exit.borrow().is_some() {
-            return Err(SignalError::Ended);
+            return Err(SignalError::TaskExited);
         }
         match &self.signal_error {
             Some(message) => Err(SignalError::Refused(message.clone())),
@@ -253,22 +258,22 @@ impl Process for Mock {
 
     async fn stop(&self, _signal: i32, timeout: Duration) -> Result<(), SignalError> {
         let stop = if self.kill_after <= timeout {
-            Stop { after: self.kill_after, how: StopOutcome::Graceful }
+            StopRequest { delay: self.kill_after, outcome: StopOutcome::Graceful }
         } else {
-            Stop { after: timeout, how: StopOutcome::Killed }
+            StopRequest { delay: timeout, outcome: StopOutcome::Killed }
         };
-        self.end(stop).await
+        self.request_stop(stop).await
     }
 
     async fn kill(&self) -> Result<(), SignalError> {
-        self.end(Stop { after: Duration::ZERO, how: StopOutcome::Killed }).await
+        self.request_stop(StopRequest { delay: Duration::ZERO, outcome: StopOutcome::Killed }).await
     }
 
     async fn stats(&self) -> Result<Usage, StatsError> {
         if self.exit.borrow().is_some() {
-            return Err(StatsError::Ended);
+            return Err(StatsError::TaskExited);
         }
-        Ok(Usage::none(std::time::Instant::now()))
+        Ok(Usage::zero(std::time::Instant::now()))
     }
 
     async fn exec(&self, _request: ExecRequest) -> Result<ExecSession, ExecError> {

@@ -14,27 +14,27 @@ use nomadd_supervisor::{Handle, Limits, ProcessSpec, program};
 use nomadd_taskconfig::qemu::{Hardware, KEYS, check, guest_port};
 
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 use crate::task::{TaskContext, TaskVolume};
 
 /// The driver's name.
 pub const NAME: &str = "qemu";
 
 /// The default emulator.
-const EMULATOR: &str = "qemu-system-x86_64";
+const DEFAULT_EMULATOR: &str = "qemu-system-x86_64";
 /// The emulator's flags that take no value.
-const WITHOUT_VALUE: &str = "S audio-help daemonize enable-fips enable-kvm enable-sync-profile full-screen h help \
+const FLAGS_WITHOUT_VALUE: &str = "S audio-help daemonize enable-fips enable-kvm enable-sync-profile full-screen h help \
     mem-prealloc no-acpi no-fd-bootchk no-hpet no-quit no-reboot no-shutdown no-user-config nodefaults nographic \
     old-param only-migratable portrait preconfig s semihosting singlestep snapshot usb version win2k-hack xen-attach \
     xen-domid-restrict";
 /// The monitor socket, in the task directory.
-const MONITOR: &str = "qemu-monitor.sock";
+const MONITOR_SOCKET: &str = "qemu-monitor.sock";
 /// The guest agent socket, in the task directory.
-const AGENT: &str = "qa.sock";
+const GUEST_AGENT_SOCKET: &str = "qa.sock";
 /// The maximum length of a 9p mount tag.
 const MAX_TAG_BYTES: usize = 31;
 /// The emulator's memory allowance on top of the guest's, in bytes.
-const OVERHEAD: u64 = 256 << 20;
+const EMULATOR_OVERHEAD_BYTES: u64 = 256 << 20;
 /// The additional allowance for translated guest code without KVM. Booting a typical distribution fills it.
 const TCG_CACHE_BYTES: u64 = 1 << 30;
 
@@ -59,7 +59,7 @@ pub struct Qemu {
 impl Qemu {
     /// Detects the default emulator.
     pub fn new(config: &QemuConfig) -> Self {
-        Self { config: config.clone(), is_installed: find(EMULATOR).is_some() }
+        Self { config: config.clone(), is_installed: find_emulator(DEFAULT_EMULATOR).is_some() }
     }
 
     /// Whether the host has the emulator.
@@ -87,9 +87,9 @@ impl Qemu {
             signal_source: _,
             kill_timeout,
         } = task;
-        let config = Reader::interpolated(NAME, &KEYS, &config)?;
-        let emulator = self.emulator(&config)?;
-        let (image, format) = self.image(&config, &task_directory, &alloc_directory)?;
+        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
+        let emulator = self.resolve_emulator(&config)?;
+        let (image, format) = self.resolve_image(&config, &task_directory, &alloc_directory)?;
         let mut arguments = {
             // QEMU listens on the mapped port in a group network, and on the host port otherwise. These two variable
             // families keep labels such as `http-api` unchanged.
@@ -101,11 +101,11 @@ impl Qemu {
             arguments.extend(["-virtfs".into(), virtfs_argument(volume)?]);
         }
         self.check_arguments(&config)?;
-        arguments.extend(config.texts("args").into_iter().map(OsString::from));
+        arguments.extend(config.strings("args").into_iter().map(OsString::from));
         // The guest sees no variables, and ones such as LD_PRELOAD would let a job run its own code in the emulator.
         env.retain(|name, _| name == "PATH" || name.starts_with("NOMAD_"));
         // Remove a stale monitor socket from an earlier run.
-        drop(fs::remove_file(task_directory.join(MONITOR)));
+        drop(fs::remove_file(task_directory.join(MONITOR_SOCKET)));
         let max = memory_limit(&config, &limits);
         Ok(ProcessSpec {
             id,
@@ -130,43 +130,44 @@ impl Qemu {
         })
     }
 
-    fn emulator(&self, config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
-        let name = match config.text("emulator") {
-            name if name.is_empty() => EMULATOR.to_owned(),
+    fn resolve_emulator(&self, config: &ConfigReader<'_>) -> Result<PathBuf, ConfigError> {
+        let name = match config.string("emulator") {
+            name if name.is_empty() => DEFAULT_EMULATOR.to_owned(),
             name => name,
         };
         let allowed = &self.config.emulators_allowlist;
-        let known = if allowed.is_empty() { name.starts_with("qemu-system-") } else { allowed.contains(&name) };
-        if !known || name.contains('/') {
+        let is_allowed = if allowed.is_empty() { name.starts_with("qemu-system-") } else { allowed.contains(&name) };
+        if !is_allowed || name.contains('/') {
             return Err(config.error("emulator", &format!("is {name:?}, which the agent does not allow")));
         }
-        find(&name)
+        find_emulator(&name)
             .ok_or_else(|| config.error("emulator", &format!("is {name:?}, which is not installed on this host")))
     }
 
     /// Returns the image's canonical path and its `format` option. The image must be in the task directory, the shared
     /// directory or the agent's `image_paths`.
-    fn image(
+    fn resolve_image(
         &self,
-        config: &Reader<'_>,
+        config: &ConfigReader<'_>,
         task_directory: &Path,
-        shared: &Path,
+        alloc_directory: &Path,
     ) -> Result<(PathBuf, &'static str), ConfigError> {
-        let configured = config.text("image_path");
+        let configured = config.string("image_path");
         let open_error = |error: io::Error| {
             config.error("image_path", &format!("is {configured:?}, which cannot be opened: {error}"))
         };
-        let found = fs::canonicalize(task_directory.join(&configured)).map_err(open_error)?;
-        let is_in = |directory: &Path| fs::canonicalize(directory).is_ok_and(|directory| found.starts_with(directory));
+        let canonical = fs::canonicalize(task_directory.join(&configured)).map_err(open_error)?;
+        let is_in =
+            |directory: &Path| fs::canonicalize(directory).is_ok_and(|directory| canonical.starts_with(directory));
         if self.config.image_paths.iter().any(|directory| is_in(Path::new(directory))) {
-            return Ok((found, ""));
+            return Ok((canonical, ""));
         }
-        if is_in(task_directory) || is_in(shared) {
+        if is_in(task_directory) || is_in(alloc_directory) {
             let reason = format!(
                 "is {configured:?}, which refers to other files; only images in the agent's image_paths may do that"
             );
-            let format = format_of(&found).map_err(open_error)?;
-            return format.map(|format| (found, format)).ok_or_else(|| config.error("image_path", &reason));
+            let format = detect_format(&canonical).map_err(open_error)?;
+            return format.map(|format| (canonical, format)).ok_or_else(|| config.error("image_path", &reason));
         }
         let reason = format!(
             "is {configured:?}, which is outside the task directory, the shared alloc directory and the agent's \
@@ -175,26 +176,26 @@ impl Qemu {
         Err(config.error("image_path", &reason))
     }
 
-    fn check_arguments(&self, config: &Reader<'_>) -> Result<(), ConfigError> {
+    fn check_arguments(&self, config: &ConfigReader<'_>) -> Result<(), ConfigError> {
         let allowed = &self.config.args_allowlist;
         if allowed.is_empty() {
             return Ok(());
         }
         // The emulator accepts both `-flag` and `--flag`.
-        let bare = |flag: &str| flag.trim_start_matches('-').split('=').next().unwrap_or_default().to_owned();
+        let flag_name = |flag: &str| flag.trim_start_matches('-').split('=').next().unwrap_or_default().to_owned();
         // The emulator treats an argument that is neither a flag nor a flag's value as another disk.
         let mut is_value = false;
-        for argument in config.texts("args") {
-            let name = bare(&argument);
+        for argument in config.strings("args") {
+            let name = flag_name(&argument);
             let is_allowed = match argument.starts_with('-') {
-                true => allowed.iter().any(|known| bare(known) == name),
+                true => allowed.iter().any(|allowed_flag| flag_name(allowed_flag) == name),
                 false => is_value,
             };
             if !is_allowed {
                 let reason = format!("contains {argument:?}, which the agent's args_allowlist does not include");
                 return Err(config.error("args", &reason));
             }
-            is_value = !is_value && WITHOUT_VALUE.split(' ').all(|flag| flag != name);
+            is_value = !is_value && FLAGS_WITHOUT_VALUE.split(' ').all(|flag| flag != name);
         }
         Ok(())
     }
@@ -202,7 +203,7 @@ impl Qemu {
 
 /// Returns the `format` option for a job-supplied image, or `None` if it refers to other files, which the emulator
 /// would open with its own privileges. The format is always explicit, because other formats can refer to files too.
-fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
+fn detect_format(image: &Path) -> io::Result<Option<&'static str>> {
     // A container of the same group could have created a device node for the host's disk.
     if !fs::metadata(image)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
@@ -220,14 +221,14 @@ fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
 }
 
 /// Returns the emulator's memory limit in bytes; 0 means unlimited.
-fn memory_limit(config: &Reader<'_>, limits: &Limits) -> u64 {
-    let translated = if config.text("accelerator") == "kvm" { 0 } else { TCG_CACHE_BYTES };
-    limits.hard_memory().map_or(0, |guest| guest + OVERHEAD + translated)
+fn memory_limit(config: &ConfigReader<'_>, limits: &Limits) -> u64 {
+    let tcg_cache = if config.string("accelerator") == "kvm" { 0 } else { TCG_CACHE_BYTES };
+    limits.hard_memory_limit().map_or(0, |guest| guest + EMULATOR_OVERHEAD_BYTES + tcg_cache)
 }
 
 /// Builds the emulator's arguments. The job's `args` are appended later.
 fn arguments(
-    config: &Reader<'_>,
+    config: &ConfigReader<'_>,
     image: &Path,
     format: &str,
     name: &str,
@@ -238,7 +239,7 @@ fn arguments(
     // QEMU escapes a comma by doubling it.
     let image = image.to_string_lossy().replace(',', ",,");
     let memory = limits.memory_bytes.unwrap_or(512 << 20) >> 20;
-    let mut list: Vec<String> = vec![
+    let mut args: Vec<String> = vec![
         "-machine".into(),
         format!("type={machine},accel={accelerator}"),
         "-name".into(),
@@ -251,15 +252,15 @@ fn arguments(
         "-nographic".into(),
     ];
     if config.is_true("graceful_shutdown") {
-        list.extend(["-monitor".to_owned(), format!("unix:{MONITOR},server,nowait")]);
+        args.extend(["-monitor".to_owned(), format!("unix:{MONITOR_SOCKET},server,nowait")]);
     }
     if config.is_true("guest_agent") {
         for (flag, value) in [
-            ("-chardev", format!("socket,path={AGENT},server=on,wait=off,id=qga0")),
+            ("-chardev", format!("socket,path={GUEST_AGENT_SOCKET},server=on,wait=off,id=qga0")),
             ("-device", "virtio-serial".to_owned()),
             ("-device", "virtserialport,chardev=qga0,name=org.qemu.guest_agent.0".to_owned()),
         ] {
-            list.extend([flag.to_owned(), value]);
+            args.extend([flag.to_owned(), value]);
         }
     }
     let ports = config.map("port_map");
@@ -274,12 +275,12 @@ fn arguments(
                 network.push_str(&format!(",hostfwd={protocol}::{host}-:{guest}"));
             }
         }
-        list.extend(["-netdev".into(), network, "-device".into(), "virtio-net,netdev=user.0".into()]);
+        args.extend(["-netdev".into(), network, "-device".into(), "virtio-net,netdev=user.0".into()]);
     }
     if accelerator == "kvm" {
-        list.extend(["-enable-kvm", "-cpu", "host"].map(str::to_owned));
+        args.extend(["-enable-kvm", "-cpu", "host"].map(str::to_owned));
     }
-    Ok(list.into_iter().map(OsString::from).collect())
+    Ok(args.into_iter().map(OsString::from).collect())
 }
 
 /// Builds the `-virtfs` value that shares a volume over 9p, with its destination as the mount tag.
@@ -298,10 +299,10 @@ fn virtfs_argument(volume: TaskVolume) -> Result<OsString, PrepareError> {
 
 /// Wraps a handle so that a stop first requests a graceful guest shutdown, if the task enables one.
 pub fn wrap(handle: Handle, task_directory: &Path) -> Handle {
-    Handle::new(powerdown::Machine::new(handle, task_directory.to_owned()))
+    Handle::new(powerdown::VmProcess::new(handle, task_directory.to_owned()))
 }
 
-fn find(name: &str) -> Option<PathBuf> {
+fn find_emulator(name: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").ok();
     program::find(name, Path::new("/"), &[], path.as_deref()).ok()
 }
@@ -315,15 +316,15 @@ mod tests {
     use crate::testing::context;
 
     fn prepare(agent: QemuConfig, config: Value) -> Result<Vec<String>, String> {
-        prepare_in(None, agent, config)
+        prepare_in_netns(None, agent, config)
     }
 
-    fn prepare_in(namespace: Option<&str>, agent: QemuConfig, config: Value) -> Result<Vec<String>, String> {
+    fn prepare_in_netns(namespace: Option<&str>, agent: QemuConfig, config: Value) -> Result<Vec<String>, String> {
         let config = config.as_object().unwrap().clone();
         // The test context's task directory is /usr, and any file in it will do as an image.
-        let mut whole = serde_json::Map::from_iter([("image_path".to_owned(), json!("bin/env"))]);
-        whole.extend(config);
-        let mut task = context(Value::Object(whole));
+        let mut merged = serde_json::Map::from_iter([("image_path".to_owned(), json!("bin/env"))]);
+        merged.extend(config);
+        let mut task = context(Value::Object(merged));
         task.env.insert("NOMAD_HOST_ADDR_ssh-in".into(), "10.0.0.1:22000".into());
         task.env.insert("NOMAD_ALLOC_PORT_ssh-in".into(), "2200".into());
         task.network.namespace = namespace.map(Into::into);
@@ -338,17 +339,17 @@ mod tests {
     }
 
     /// Returns true, and prints a notice, if the emulator is not installed.
-    fn skip() -> bool {
-        let missing = find(EMULATOR).is_none();
+    fn should_skip() -> bool {
+        let missing = find_emulator(DEFAULT_EMULATOR).is_none();
         if missing {
-            eprintln!("SKIPPED: no {EMULATOR} (package qemu-system-x86)");
+            eprintln!("SKIPPED: no {DEFAULT_EMULATOR} (package qemu-system-x86)");
         }
         missing
     }
 
     #[test]
-    fn an_image_becomes_nomads_command_line() {
-        if skip() {
+    fn builds_the_same_command_line_as_nomad() {
+        if should_skip() {
             return;
         }
         let config = json!({"port_map": {"ssh-in": 22}, "graceful_shutdown": true, "args": ["-nodefaults"]});
@@ -363,8 +364,9 @@ mod tests {
         assert_eq!(read_only.to_string_lossy(), expected);
         let error = virtfs_argument(volume("/srv", &"d".repeat(32), Access::ReadWrite)).unwrap_err().to_string();
         assert!(error.contains("is longer than the 31 bytes that a 9p mount tag allows"), "{error}");
-        let inside = prepare_in(Some("/run/netns/x"), QemuConfig::default(), json!({"port_map": {"ssh-in": 22}}));
-        assert!(inside.unwrap().join(" ").contains("hostfwd=tcp::2200-:22"));
+        let in_group_network =
+            prepare_in_netns(Some("/run/netns/x"), QemuConfig::default(), json!({"port_map": {"ssh-in": 22}}));
+        assert!(in_group_network.unwrap().join(" ").contains("hostfwd=tcp::2200-:22"));
         let config =
             json!({"machine_type": "q35", "drive_interface": "virtio", "accelerator": "kvm", "guest_agent": true});
         let line = prepare(QemuConfig::default(), config).unwrap().join(" ");
@@ -378,7 +380,7 @@ mod tests {
         let guest = Limits { memory_bytes: Some(512 << 20), ..Limits::default() };
         let max = |accelerator: &str, limits: &Limits| {
             let config = json!({"image_path": "x", "accelerator": accelerator});
-            memory_limit(&Reader::interpolated(NAME, &KEYS, &config).unwrap(), limits) >> 20
+            memory_limit(&ConfigReader::interpolated(NAME, &KEYS, &config).unwrap(), limits) >> 20
         };
         assert_eq!((max("", &guest), max("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
         assert_eq!(max("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "memory_max of 0 means unlimited");
@@ -389,13 +391,13 @@ mod tests {
         use rustix::fs::{CWD, FileType, Mode, mknodat};
         let path = std::env::temp_dir().join(format!("nomadd-qemu-{}.pipe", std::process::id()));
         mknodat(CWD, &path, FileType::Fifo, Mode::from(0o600), 0).unwrap();
-        assert_eq!(format_of(&path).unwrap_err().to_string(), "it is not a regular file");
+        assert_eq!(detect_format(&path).unwrap_err().to_string(), "it is not a regular file");
         fs::remove_file(path).unwrap();
     }
 
     #[test]
-    fn variables_of_a_job_do_not_change_the_emulator() {
-        if skip() {
+    fn job_environment_does_not_reach_the_emulator() {
+        if should_skip() {
             return;
         }
         let mut task = context(json!({"image_path": "bin/env"}));
@@ -407,31 +409,31 @@ mod tests {
 
     #[test]
     fn images_emulators_and_arguments_outside_the_allowlists_are_rejected() {
-        if skip() {
+        if should_skip() {
             return;
         }
         let check = |agent: QemuConfig, config: Value, expected: &str| {
             let error = prepare(agent, config).unwrap_err();
             assert!(error.contains(expected), "{error}");
         };
-        let default_value = QemuConfig::default;
+        let defaults = QemuConfig::default;
         check(
-            default_value(),
+            defaults(),
             json!({"image_path": "/etc/passwd"}),
             "outside the task directory, the shared alloc directory and the agent's image_paths",
         );
-        check(default_value(), json!({"image_path": "../etc/passwd"}), "outside the task directory");
-        check(default_value(), json!({"image_path": "no/such"}), "which cannot be opened");
-        check(default_value(), json!({"emulator": "sh"}), "\"emulator\" of driver \"qemu\" is \"sh\"");
-        let others = QemuConfig { emulators_allowlist: vec!["qemu-system-arm".into()], ..default_value() };
-        check(others, json!({}), "is \"qemu-system-x86_64\", which the agent does not allow");
-        check(default_value(), json!({"accelerator": "tcg,x=y"}), "must be one word");
-        check(default_value(), json!({"drive_interface": "usb"}), "must be one of");
-        check(default_value(), json!({"port_map": {"web": 80}}), "names \"web\", which is not a port of the group");
-        let agent = QemuConfig { args_allowlist: vec!["-smp".into(), "-usb".into()], ..default_value() };
+        check(defaults(), json!({"image_path": "../etc/passwd"}), "outside the task directory");
+        check(defaults(), json!({"image_path": "no/such"}), "which cannot be opened");
+        check(defaults(), json!({"emulator": "sh"}), "\"emulator\" of driver \"qemu\" is \"sh\"");
+        let arm_only = QemuConfig { emulators_allowlist: vec!["qemu-system-arm".into()], ..defaults() };
+        check(arm_only, json!({}), "is \"qemu-system-x86_64\", which the agent does not allow");
+        check(defaults(), json!({"accelerator": "tcg,x=y"}), "must be one word");
+        check(defaults(), json!({"drive_interface": "usb"}), "must be one of");
+        check(defaults(), json!({"port_map": {"web": 80}}), "names \"web\", which is not a port of the group");
+        let agent = QemuConfig { args_allowlist: vec!["-smp".into(), "-usb".into()], ..defaults() };
         assert!(prepare(agent.clone(), json!({"args": ["--smp", "2"]})).is_ok());
-        for before in ["", "-smp 2", "-usb", "-smp -smp"] {
-            let args: Vec<&str> = before.split_whitespace().chain(["/dev/sda"]).collect();
+        for preceding_args in ["", "-smp 2", "-usb", "-smp -smp"] {
+            let args: Vec<&str> = preceding_args.split_whitespace().chain(["/dev/sda"]).collect();
             check(agent.clone(), json!({"args": args}), "contains \"/dev/sda\", which the agent's args_allowlist");
         }
         check(
@@ -439,22 +441,22 @@ mod tests {
             json!({"args": ["-drive=x"]}),
             "contains \"-drive=x\", which the agent's args_allowlist does not include",
         );
-        let agent = QemuConfig { image_paths: vec!["/etc".into()], ..default_value() };
+        let agent = QemuConfig { image_paths: vec!["/etc".into()], ..defaults() };
         assert!(prepare(agent, json!({"image_path": "/etc/passwd"})).is_ok());
         // The context's shared directory is /tmp.
         let shared = format!("/tmp/nomadd-qemu-{}.img", std::process::id());
         fs::write(&shared, "").unwrap();
-        assert!(prepare(default_value(), json!({"image_path": format!("..{shared}")})).is_ok());
+        assert!(prepare(defaults(), json!({"image_path": format!("..{shared}")})).is_ok());
         // A backing file, and an external data file.
-        for (at, byte) in [(15, 104), (79, 4)] {
+        for (offset, byte) in [(15, 104), (79, 4)] {
             let mut disk = b"QFI\xfb\0\0\0\x03".to_vec();
             disk.resize(104, 0);
-            disk[at] = byte;
+            disk[offset] = byte;
             fs::write(&shared, disk).unwrap();
-            check(default_value(), json!({"image_path": format!("..{shared}")}), "which refers to other files");
+            check(defaults(), json!({"image_path": format!("..{shared}")}), "which refers to other files");
         }
         std::os::unix::fs::symlink("/etc/passwd", format!("{shared}.link")).unwrap();
-        check(default_value(), json!({"image_path": format!("{shared}.link")}), "outside the task directory");
+        check(defaults(), json!({"image_path": format!("{shared}.link")}), "outside the task directory");
         fs::remove_file(format!("{shared}.link")).unwrap();
         fs::remove_file(shared).unwrap();
     }

@@ -10,12 +10,12 @@ use nomadd_supervisor::{CgroupOverride, ProcessSpec, program};
 use nomadd_taskconfig::isolation::is_normal_absolute;
 use nomadd_taskconfig::raw_exec::{KEYS, check, oom_score_adj, work_dir};
 
-use crate::denied::Denied;
+use crate::denied::DeniedIds;
 use crate::identity;
-use crate::isolation::outermost_first;
-use crate::registry::{PrepareError, Switch};
+use crate::isolation::sort_outermost_first;
+use crate::registry::{DriverState, PrepareError};
 use crate::resources;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 use crate::task::{TaskContext, TaskVolume};
 
 /// The driver's name.
@@ -38,7 +38,7 @@ pub struct RawExecConfig {
 #[derive(Debug)]
 pub struct RawExec {
     enabled: bool,
-    denied: Denied,
+    denied: DeniedIds,
     denied_variables: Vec<String>,
 }
 
@@ -48,14 +48,14 @@ impl RawExec {
         let RawExecConfig { enabled, denied_host_uids, denied_host_gids, denied_envvars } = config;
         Ok(Self {
             enabled: *enabled,
-            denied: Denied::new(NAME, denied_host_uids, denied_host_gids)?,
+            denied: DeniedIds::new(NAME, denied_host_uids, denied_host_gids)?,
             denied_variables: denied_envvars.clone(),
         })
     }
 
     /// Whether the driver is enabled.
-    pub fn switch(&self) -> Switch {
-        if self.enabled { Switch::On } else { Switch::Off }
+    pub fn state(&self) -> DriverState {
+        if self.enabled { DriverState::Enabled } else { DriverState::Disabled }
     }
 
     /// Builds a task's process specification.
@@ -79,21 +79,24 @@ impl RawExec {
             signal_source: _,
             kill_timeout,
         } = task;
-        let config = Reader::interpolated(NAME, &KEYS, &config)?;
+        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
         let rlimits = resources::apply(check(&config)?, &config, &mut limits)?;
         let user = user.filter(|user| !user.is_empty());
-        let found = self.check_user(user.as_deref())?.filter(|_| user.is_some());
-        let login = found.map(|found| identity::fill(&mut env, &found)).unwrap_or_default();
+        let resolved_user = self.check_user(user.as_deref())?.filter(|_| user.is_some());
+        let login = resolved_user
+            .map(|resolved_user| identity::set_login_variables(&mut env, &resolved_user))
+            .unwrap_or_default();
         let (work_dir, oom_score_adj) = (work_dir(&config)?, oom_score_adj(&config)?);
-        let denied = config.texts("denied_envvars");
-        let is_denied = |name: &str| self.denied_variables.iter().chain(&denied).any(|pattern| matches(pattern, name));
+        let denied = config.strings("denied_envvars");
+        let is_denied =
+            |name: &str| self.denied_variables.iter().chain(&denied).any(|pattern| glob_matches(pattern, name));
         let env: std::collections::BTreeMap<_, _> = env.into_iter().filter(|(name, _)| !is_denied(name)).collect();
-        let command = login.interpolate(&config.text("command"));
+        let command = login.interpolate(&config.string("command"));
         let local = task_directory.join("local");
         let path = env.get("PATH").map(String::as_str);
         program::make_executable(Path::new(&command), &task_directory);
         let program = program::find(&command, &task_directory, &[&local, &task_directory], path)?;
-        let arguments = config.texts("args").into_iter().map(|argument| OsString::from(login.interpolate(&argument)));
+        let arguments = config.strings("args").into_iter().map(|argument| OsString::from(login.interpolate(&argument)));
         let mounts = volume_mounts(volumes, &task_directory)?;
         Ok(ProcessSpec {
             id,
@@ -123,8 +126,8 @@ impl RawExec {
         if user.is_none() && self.denied.is_empty() {
             return Ok(None);
         }
-        let text = user.map_or_else(own_user, str::to_owned);
-        self.denied.look_up(&text).map(Some)
+        let text = user.map_or_else(agent_uid, str::to_owned);
+        self.denied.lookup_user(&text).map(Some)
     }
 }
 
@@ -134,30 +137,30 @@ fn volume_mounts(volumes: Vec<TaskVolume>, task_directory: &Path) -> Result<Vec<
     let mount = |volume: TaskVolume| {
         let TaskVolume { name, source, destination, access, propagation } = volume;
         let target = task_directory.join(&destination);
-        let refused = |reason: String| PrepareError::Volume { name: name.clone(), destination, reason };
+        let reject = |reason: String| PrepareError::Volume { name: name.clone(), destination, reason };
         if !is_normal_absolute(&target) {
-            return Err(refused("is not a path below /".to_owned()));
+            return Err(reject("is not a path below /".to_owned()));
         }
         if !target.starts_with(task_directory) && !target.is_dir() {
             let message = "is not a directory on this host, whose file system raw_exec tasks share; create it, or use a path \
                  relative to the task directory";
-            return Err(refused(message.to_owned()));
+            return Err(reject(message.to_owned()));
         }
         Ok(Mount { propagation, ..Mount::bind(source, target, access) })
     };
     let mut mounts = volumes.into_iter().map(mount).collect::<Result<Vec<_>, _>>()?;
-    outermost_first(&mut mounts);
+    sort_outermost_first(&mut mounts);
     Ok(mounts)
 }
 
-fn own_user() -> String {
+fn agent_uid() -> String {
     use std::os::unix::fs::MetadataExt;
     // `/proc/self` is owned by the agent's effective user.
     std::fs::metadata("/proc/self").map_or(0, |entry| entry.uid()).to_string()
 }
 
-fn cgroup_override(config: &Reader<'_>) -> Result<Option<CgroupOverride>, ConfigError> {
-    let (v2, v1) = (config.text("cgroup_v2_override"), config.map("cgroup_v1_override"));
+fn cgroup_override(config: &ConfigReader<'_>) -> Result<Option<CgroupOverride>, ConfigError> {
+    let (v2, v1) = (config.string("cgroup_v2_override"), config.map("cgroup_v1_override"));
     match (v2.is_empty(), v1.is_empty()) {
         (true, true) => Ok(None),
         (false, true) => Ok(Some(CgroupOverride::V2(v2))),
@@ -167,14 +170,14 @@ fn cgroup_override(config: &Reader<'_>) -> Result<Option<CgroupOverride>, Config
 }
 
 /// Whether a name matches a pattern in which `*` stands for any characters.
-fn matches(pattern: &str, name: &str) -> bool {
+fn glob_matches(pattern: &str, name: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
     let Some(mut name) = name.strip_prefix(first) else { return false };
     let mut parts: Vec<&str> = rest.split('*').collect();
     let last = parts.pop().unwrap_or_default();
     for part in parts {
         match name.find(part) {
-            Some(at) => name = &name[at + part.len()..],
+            Some(offset) => name = &name[offset + part.len()..],
             None => return false,
         }
     }
@@ -190,9 +193,9 @@ mod tests {
     use super::*;
     use crate::testing::context;
 
-    fn driver(change: impl Fn(&mut RawExecConfig)) -> RawExec {
+    fn driver(customize: impl Fn(&mut RawExecConfig)) -> RawExec {
         let mut config = RawExecConfig { enabled: true, ..RawExecConfig::default() };
-        change(&mut config);
+        customize(&mut config);
         RawExec::new(&config).unwrap()
     }
 
@@ -253,15 +256,15 @@ mod tests {
         let driver = driver(|config| config.denied_envvars = vec!["AWS_*".into()]);
         let spec = driver.prepare(context(json!({"command": "sh", "denied_envvars": ["A"]}))).unwrap();
         assert_eq!(spec.env.keys().collect::<Vec<_>>(), ["PATH"]);
-        for (pattern, name, fits) in
+        for (pattern, name, is_match) in
             [("*", "x", true), ("a*c*", "abcd", true), ("a*d", "abc", false), ("a", "ab", false)]
         {
-            assert_eq!(matches(pattern, name), fits, "{pattern} {name}");
+            assert_eq!(glob_matches(pattern, name), is_match, "{pattern} {name}");
         }
     }
 
     #[test]
-    fn denied_users_and_unknown_ones_are_rejected_also_when_they_are_the_agents_own() {
+    fn rejects_denied_and_unknown_users_including_the_agent_user() {
         let deny = |uids: &str, gids: &str, user: Option<&str>| {
             let driver =
                 driver(|config| (config.denied_host_uids, config.denied_host_gids) = (uids.into(), gids.into()));

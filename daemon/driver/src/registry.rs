@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use nomadd_runtime::{Runtime, mounts};
-use nomadd_supervisor::{Handle, ProcessSpec, StartError, Supervisor, TaskHandleId, has_mount_api, user_id};
+use nomadd_supervisor::{Handle, ProcessSpec, StartError, Supervisor, TaskHandleId, effective_uid, has_mount_api};
 use serde_json::Value;
 
 use crate::docker::{self, Docker, DockerConfig, DriverEvent};
@@ -18,7 +18,7 @@ use crate::schema::ConfigError;
 use crate::task::TaskContext;
 
 /// Drivers that are reported as undetected unless the host has them.
-const ABSENT: [&str; 1] = ["qemu"];
+const OPTIONAL_DRIVERS: [&str; 1] = ["qemu"];
 
 /// The drivers' settings, from the agent's `plugin` blocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,39 +34,40 @@ pub struct DriverConfig {
     /// `plugin "docker"`.
     pub docker: DockerConfig,
     /// The image store's directory. Without it the container drivers are unavailable.
-    pub images: Option<PathBuf>,
+    pub image_dir: Option<PathBuf>,
     /// `plugin "mock_driver"`.
-    pub mock_driver: Switch,
+    pub mock_driver: DriverState,
     /// The drivers that the operator allows or denies.
-    pub selection: Selection,
+    pub filter: DriverFilter,
 }
 
 /// The `driver.allowlist` and `driver.denylist` of `client.options`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selection {
+pub struct DriverFilter {
     /// The allowed drivers; empty allows all.
     pub allowed: BTreeSet<String>,
     /// The denied drivers.
     pub denied: BTreeSet<String>,
 }
 
-impl Selection {
-    fn has(&self, driver: &str) -> bool {
-        let is_named = self.allowed.contains(driver);
+impl DriverFilter {
+    fn allows(&self, driver: &str) -> bool {
+        let is_listed = self.allowed.contains(driver);
         // Denying docker also denies its aliases, unless the allowlist names them.
-        let is_docker = !is_named && docker::NAMES.contains(&driver) && self.denied.contains(docker::NAME);
-        (is_named || self.allowed.is_empty()) && !self.denied.contains(driver) && !is_docker
+        let is_denied_alias =
+            !is_listed && docker::DRIVER_NAMES.contains(&driver) && self.denied.contains(docker::NAME);
+        (is_listed || self.allowed.is_empty()) && !self.denied.contains(driver) && !is_denied_alias
     }
 }
 
 /// Whether a driver is enabled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Switch {
+pub enum DriverState {
     /// Tasks may use it.
-    On,
+    Enabled,
     /// It is reported as not detected.
     #[default]
-    Off,
+    Disabled,
 }
 
 /// The status that a node reports for a driver.
@@ -99,9 +100,9 @@ pub struct Capabilities {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     /// Supported.
-    Yes,
+    Supported,
     /// Not supported.
-    No,
+    Unsupported,
 }
 
 /// A prepared task, ready to start.
@@ -110,7 +111,7 @@ pub enum Launch {
     /// A process, for the supervisor.
     Process(Box<ProcessSpec>),
     /// A virtual machine, which is stopped through a guest shutdown.
-    Machine(Box<ProcessSpec>),
+    VirtualMachine(Box<ProcessSpec>),
     /// A container, with the directory of its root file system.
     Container(Box<ProcessSpec>, PathBuf),
     /// A simulated task that runs inside the agent.
@@ -122,11 +123,11 @@ impl Launch {
     pub async fn start(self, supervisor: &dyn Supervisor, runtime: &Runtime) -> Result<Handle, StartError> {
         match self {
             Self::Process(spec) => supervisor.start(*spec).await,
-            Self::Machine(spec) => {
+            Self::VirtualMachine(spec) => {
                 let directory = spec.working_directory.clone();
                 Ok(qemu::wrap(supervisor.start(*spec).await?, &directory))
             }
-            Self::Container(spec, root) => Ok(docker::wrap(supervisor.start(*spec).await?, root)),
+            Self::Container(spec, root) => Ok(docker::wrap_container(supervisor.start(*spec).await?, root)),
             Self::Mock(spec) => spec.start(runtime).await,
         }
     }
@@ -185,10 +186,10 @@ pub enum PrepareError {
     #[error("a host directory cannot be mounted: {0}")]
     NotMounted(String),
     /// The image cannot be fetched, or the container's files cannot be created.
-    #[error("Failed to {what} `{image}`: {reason}")]
+    #[error("Failed to {operation} `{image}`: {reason}")]
     Image {
         /// The failed operation, such as `pull`.
-        what: &'static str,
+        operation: &'static str,
         /// The image reference.
         image: String,
         /// The cause and the remedy.
@@ -221,8 +222,8 @@ pub struct Registry {
     qemu: Qemu,
     exec: Exec,
     java: Java,
-    mock_driver: Switch,
-    selection: Selection,
+    mock_driver: DriverState,
+    filter: DriverFilter,
     /// The reason why this host cannot isolate tasks, if any.
     isolation_error: Option<&'static str>,
 }
@@ -230,7 +231,7 @@ pub struct Registry {
 impl Registry {
     /// Validates the plugin configurations and detects the drivers.
     pub fn new(config: &DriverConfig) -> Result<Self, ConfigError> {
-        let mut docker = Docker::new(&config.docker, config.images.as_deref());
+        let mut docker = Docker::new(&config.docker, config.image_dir.as_deref());
         if let Some(reason) = isolation_error() {
             docker.disable(reason);
         }
@@ -241,34 +242,36 @@ impl Registry {
             exec: Exec::new(&config.exec)?,
             java: Java::new(&config.java)?,
             mock_driver: config.mock_driver,
-            selection: config.selection.clone(),
+            filter: config.filter.clone(),
             isolation_error: isolation_error(),
         })
     }
 
     /// The names of the drivers that tasks may use here, sorted.
     pub fn available(&self) -> Vec<&'static str> {
-        let on = |is: bool| if is { Switch::On } else { Switch::Off };
+        let state = |enabled: bool| if enabled { DriverState::Enabled } else { DriverState::Disabled };
         let isolation = self.isolation_error.is_none();
-        let switches = [
-            (docker::NAME, on(self.docker.unavailable_reason().is_none())),
-            (exec::NAME, on(isolation)),
-            (java::NAME, on(isolation && self.java.version().is_some())),
+        let states = [
+            (docker::NAME, state(self.docker.unavailable_reason().is_none())),
+            (exec::NAME, state(isolation)),
+            (java::NAME, state(isolation && self.java.version().is_some())),
             (mock::NAME, self.mock_driver),
-            (docker::NAMES[1], on(self.docker.unavailable_reason().is_none())),
-            (docker::NAMES[2], on(self.docker.unavailable_reason().is_none())),
-            (raw_exec::NAME, self.raw_exec.switch()),
-            (qemu::NAME, on(self.qemu.is_installed())),
+            (docker::DRIVER_NAMES[1], state(self.docker.unavailable_reason().is_none())),
+            (docker::DRIVER_NAMES[2], state(self.docker.unavailable_reason().is_none())),
+            (raw_exec::NAME, self.raw_exec.state()),
+            (qemu::NAME, state(self.qemu.is_installed())),
         ];
-        let is_offered = |(name, switch): &(&str, Switch)| *switch == Switch::On && self.selection.has(name);
-        switches.into_iter().filter(is_offered).map(|(name, _)| name).collect()
+        let is_offered = |(name, driver_state): &(&str, DriverState)| {
+            *driver_state == DriverState::Enabled && self.filter.allows(name)
+        };
+        states.into_iter().filter(is_offered).map(|(name, _)| name).collect()
     }
 
     /// Returns the status of every known driver, by name.
     pub fn fingerprint(&self) -> BTreeMap<String, Fingerprint> {
         let mut drivers = BTreeMap::new();
-        for driver in ABSENT {
-            drivers.insert(driver.to_owned(), Fingerprint::absent(""));
+        for driver in OPTIONAL_DRIVERS {
+            drivers.insert(driver.to_owned(), Fingerprint::undetected(""));
         }
         if self.qemu.is_installed() {
             drivers.insert(qemu::NAME.to_owned(), Fingerprint::healthy(qemu::NAME));
@@ -277,16 +280,16 @@ impl Registry {
             let isolated = [exec::NAME, java::NAME].contains(&driver);
             let report = match self.isolation_error.filter(|_| isolated) {
                 _ if self.available().contains(&driver) => Fingerprint::healthy(driver),
-                Some(reason) => Fingerprint::absent(reason),
+                Some(reason) => Fingerprint::undetected(reason),
                 // The host has no JVM.
-                None if isolated => Fingerprint::absent(""),
-                None => Fingerprint::absent("disabled"),
+                None if isolated => Fingerprint::undetected(""),
+                None => Fingerprint::undetected("disabled"),
             };
             drivers.insert(driver.to_owned(), report);
         }
-        for driver in docker::NAMES {
+        for driver in docker::DRIVER_NAMES {
             let report = match self.docker.unavailable_reason() {
-                Some(reason) => Fingerprint::absent(reason),
+                Some(reason) => Fingerprint::undetected(reason),
                 None => {
                     let mut report = Fingerprint::healthy(driver);
                     let driver_attributes = self.docker.attributes();
@@ -298,15 +301,16 @@ impl Registry {
             };
             drivers.insert(driver.to_owned(), report);
         }
-        if let (Some(java), Some(report)) = (self.java.version(), drivers.get_mut(java::NAME).filter(|it| it.detected))
+        if let (Some(java), Some(report)) =
+            (self.java.version(), drivers.get_mut(java::NAME).filter(|java_report| java_report.detected))
         {
             let driver_attributes = [("version", &java.version), ("runtime", &java.runtime), ("vm", &java.vm)];
             report.attributes.extend(
                 driver_attributes.map(|(attribute, value)| (format!("driver.java.{attribute}"), value.clone())),
             );
         }
-        for (_, report) in drivers.iter_mut().filter(|(name, _)| !self.selection.has(name)) {
-            *report = Fingerprint::absent("disabled by client.options");
+        for (_, report) in drivers.iter_mut().filter(|(name, _)| !self.filter.allows(name)) {
+            *report = Fingerprint::undetected("disabled by client.options");
         }
         drivers
     }
@@ -315,7 +319,7 @@ impl Registry {
     pub fn recover_task(&self, driver: &str, id: &TaskHandleId, handle: Handle, task_directory: &Path) -> Handle {
         match driver {
             qemu::NAME => qemu::wrap(handle, task_directory),
-            name if docker::NAMES.contains(&name) => self.docker.recover_task(id, handle),
+            name if docker::DRIVER_NAMES.contains(&name) => self.docker.recover_task(id, handle),
             _ => handle,
         }
     }
@@ -330,7 +334,7 @@ impl Registry {
         env: impl FnOnce() -> BTreeMap<String, String>,
         emit: impl FnMut(DriverEvent),
     ) {
-        match docker::NAMES.contains(&driver) {
+        match docker::DRIVER_NAMES.contains(&driver) {
             // Boxed, so that the futures of other drivers' tasks do not reserve space for it.
             true => Box::pin(self.docker.monitor(id, handle, env, emit)).await,
             false => std::future::pending().await,
@@ -343,14 +347,20 @@ impl Registry {
             return None;
         }
         if driver == qemu::NAME {
-            let yes = Support::Yes;
-            return Some(Capabilities { signals: yes, exec: Support::No, host_paths: yes, host_environment: yes });
+            let supported = Support::Supported;
+            return Some(Capabilities {
+                signals: supported,
+                exec: Support::Unsupported,
+                host_paths: supported,
+                host_environment: supported,
+            });
         }
-        let supported_by = |drivers: &[&str]| if drivers.contains(&driver) { Support::Yes } else { Support::No };
+        let supported_by =
+            |drivers: &[&str]| if drivers.contains(&driver) { Support::Supported } else { Support::Unsupported };
         Some(Capabilities {
-            signals: Support::Yes,
-            exec: match docker::NAMES.contains(&driver) {
-                true => Support::Yes,
+            signals: Support::Supported,
+            exec: match docker::DRIVER_NAMES.contains(&driver) {
+                true => Support::Supported,
                 false => supported_by(&[raw_exec::NAME, exec::NAME, java::NAME]),
             },
             host_paths: supported_by(&[raw_exec::NAME, mock::NAME]),
@@ -367,8 +377,8 @@ impl Registry {
         task_directory: &Path,
         emit: impl FnMut(DriverEvent),
     ) -> Result<Option<nomadd_oci::Digest>, PrepareError> {
-        match docker::NAMES.contains(&driver) && self.docker.unavailable_reason().is_none() {
-            true => self.docker.image(driver, config, task_directory, emit).await.map(Some),
+        match docker::DRIVER_NAMES.contains(&driver) && self.docker.unavailable_reason().is_none() {
+            true => self.docker.ensure_image(driver, config, task_directory, emit).await.map(Some),
             false => Ok(None),
         }
     }
@@ -385,17 +395,17 @@ impl Registry {
 
     /// Whether a driver's tasks need clean-up after they exit.
     pub fn needs_cleanup(driver: &str) -> bool {
-        docker::NAMES.contains(&driver)
+        docker::DRIVER_NAMES.contains(&driver)
     }
 
     /// Returns a driver's default `kill_signal`.
     pub fn default_kill_signal(driver: &str) -> &'static str {
-        if docker::NAMES.contains(&driver) { "SIGTERM" } else { "SIGINT" }
+        if docker::DRIVER_NAMES.contains(&driver) { "SIGTERM" } else { "SIGINT" }
     }
 
     /// Cleans up after tasks that are not in `tasks`, except those of another agent's allocations. Blocks.
-    pub fn sweep(&self, tasks: &[TaskHandleId], belongs_to_other_agent: impl Fn(&str) -> bool) {
-        self.docker.sweep(tasks, belongs_to_other_agent);
+    pub fn remove_orphans(&self, tasks: &[TaskHandleId], belongs_to_other_agent: impl Fn(&str) -> bool) {
+        self.docker.remove_orphans(tasks, belongs_to_other_agent);
     }
 
     /// Removes images that have been unused for `image_delay`. Blocks, possibly for minutes.
@@ -410,7 +420,7 @@ impl Registry {
 
     /// Returns warnings about the values of a task's configuration that this node caps or ignores.
     pub fn warnings(&self, driver: &str, task: &TaskContext) -> Vec<String> {
-        crate::warnings::of_task(driver, task, self.docker.pids_limit())
+        crate::warnings::for_task(driver, task, self.docker.pids_limit())
     }
 
     /// Prepares a task for its start. Blocks on small files and the user database, so call it on a blocking thread.
@@ -420,15 +430,15 @@ impl Registry {
             return Err(PrepareError::NoDriver { driver: driver.to_owned(), hint });
         }
         // The disk may have been unmounted since the node advertised the volume.
-        if let Some(missing) = task.volumes.iter().find_map(|volume| mounts::missing(&volume.source)) {
+        if let Some(missing) = task.volumes.iter().find_map(|volume| mounts::missing_mount_error(&volume.source)) {
             return Err(PrepareError::NotMounted(missing));
         }
         match driver {
-            qemu::NAME => Ok(Launch::Machine(Box::new(self.qemu.prepare(task)?))),
+            qemu::NAME => Ok(Launch::VirtualMachine(Box::new(self.qemu.prepare(task)?))),
             raw_exec::NAME => Ok(Launch::Process(Box::new(self.raw_exec.prepare(task)?))),
             exec::NAME => Ok(Launch::Process(Box::new(self.exec.prepare(task)?))),
             java::NAME => Ok(Launch::Process(Box::new(self.java.prepare(task)?))),
-            name if docker::NAMES.contains(&name) => {
+            name if docker::DRIVER_NAMES.contains(&name) => {
                 let (process, root) = self.docker.prepare(driver, task)?;
                 Ok(Launch::Container(Box::new(process), root))
             }
@@ -443,7 +453,7 @@ impl Fingerprint {
         Self { detected: true, healthy: true, description: "Healthy".to_owned(), attributes }
     }
 
-    fn absent(description: &str) -> Self {
+    fn undetected(description: &str) -> Self {
         let description = description.to_owned();
         Self { detected: false, healthy: false, description, attributes: BTreeMap::new() }
     }
@@ -451,7 +461,7 @@ impl Fingerprint {
 
 /// Returns the reason why this host cannot isolate tasks, if any.
 fn isolation_error() -> Option<&'static str> {
-    if user_id() != 0 {
+    if effective_uid() != 0 {
         return Some("Driver must run as root");
     }
     (!has_mount_api()).then_some("Driver needs Linux 5.12 or later")
@@ -466,37 +476,37 @@ pub fn validate_config(driver: &str, config: &Value) -> Result<(), nomadd_taskco
 mod tests {
     use super::*;
 
-    fn registry(raw_exec: Switch) -> Registry {
-        let raw_exec = RawExecConfig { enabled: raw_exec == Switch::On, ..RawExecConfig::default() };
-        Registry::new(&DriverConfig { raw_exec, mock_driver: Switch::On, ..DriverConfig::default() }).unwrap()
+    fn registry(raw_exec: DriverState) -> Registry {
+        let raw_exec = RawExecConfig { enabled: raw_exec == DriverState::Enabled, ..RawExecConfig::default() };
+        Registry::new(&DriverConfig { raw_exec, mock_driver: DriverState::Enabled, ..DriverConfig::default() }).unwrap()
     }
 
     #[test]
-    fn every_known_driver_is_reported_and_only_those_here_are_detected() {
-        let report = registry(Switch::Off).fingerprint();
+    fn fingerprint_reports_all_drivers_and_detects_only_available_ones() {
+        let report = registry(DriverState::Disabled).fingerprint();
         assert_eq!(report.len(), 8);
         assert!(report["mock_driver"].detected && report["mock_driver"].healthy);
         assert_eq!(report["mock_driver"].attributes["driver.mock_driver"], "true");
         assert_eq!((report["raw_exec"].detected, report["raw_exec"].description.as_str()), (false, "disabled"));
         assert!(!report["docker"].detected);
-        let isolated = user_id() == 0 && has_mount_api();
+        let isolated = effective_uid() == 0 && has_mount_api();
         assert_eq!(report["exec"].detected, isolated);
         assert_eq!(report["exec"].attributes.contains_key("driver.exec"), isolated);
-        let on = registry(Switch::On);
-        assert!(["mock_driver", "raw_exec"].iter().all(|name| on.available().contains(name)));
+        let enabled = registry(DriverState::Enabled);
+        assert!(["mock_driver", "raw_exec"].iter().all(|name| enabled.available().contains(name)));
     }
 
     #[test]
     fn denying_docker_also_denies_oci_and_podman() {
-        let has = |allowed: &[&str], denied: &str| {
+        let allowed_drivers = |allowed: &[&str], denied: &str| {
             let allowed = allowed.iter().map(ToString::to_string).collect();
-            let selection = Selection { allowed, denied: BTreeSet::from([denied.to_owned()]) };
-            ["docker", "oci", "podman", "exec"].map(|driver| selection.has(driver))
+            let filter = DriverFilter { allowed, denied: BTreeSet::from([denied.to_owned()]) };
+            ["docker", "oci", "podman", "exec"].map(|driver| filter.allows(driver))
         };
-        assert_eq!(has(&[], "docker"), [false, false, false, true]);
-        assert_eq!(has(&[], "podman"), [true, true, false, true]);
+        assert_eq!(allowed_drivers(&[], "docker"), [false, false, false, true]);
+        assert_eq!(allowed_drivers(&[], "podman"), [true, true, false, true]);
         assert_eq!(
-            has(&["podman", "exec"], "docker"),
+            allowed_drivers(&["podman", "exec"], "docker"),
             [false, false, true, true],
             "the allowlist overrides a denied alias"
         );

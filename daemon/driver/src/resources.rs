@@ -1,32 +1,32 @@
 //! Converts the resource keys of a task's `config` to the supervisor's limits, and resolves paths to block devices.
 
-use nomadd_supervisor::{DiskLimit, DiskUse, Limits, Rlimit, disk_of};
+use nomadd_supervisor::{DiskLimit, DiskLimitKind, Limits, Rlimit, disk_for_path};
 use nomadd_taskconfig::resources::{DiskOperation, ResourceOptions, Ulimit};
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// Adds the configured cgroup limits to `limits`, and returns the rlimits.
 pub(crate) fn apply(
-    wanted: ResourceOptions,
-    config: &Reader<'_>,
+    options: ResourceOptions,
+    config: &ConfigReader<'_>,
     limits: &mut Limits,
 ) -> Result<Vec<Rlimit>, ConfigError> {
-    let ResourceOptions { cpu_hard_limit, pids, nice, io_weight, disks, ulimit } = wanted;
+    let ResourceOptions { cpu_hard_limit, pids, nice, io_weight, disks, ulimit } = options;
     if cpu_hard_limit {
-        let quota = limits.quota_of_share();
+        let quota = limits.quota_from_shares();
         let reason = "needs cpu in the task's resources, and a host with a known CPU frequency";
         limits.cpu_quota = Some(quota.ok_or_else(|| config.error("cpu_hard_limit", reason))?);
     }
     (limits.pids, limits.nice, limits.io_weight) = (pids, nice, io_weight);
     for (key, path, kind, max) in disks {
-        let disk = disk_of(&path).map_err(|error| {
+        let disk = disk_for_path(&path).map_err(|error| {
             config.error(key, &format!("names {}, which is not on a block device: {error}", path.display()))
         })?;
         let kind = match kind {
-            DiskOperation::ReadBytes => DiskUse::ReadBytes,
-            DiskOperation::WriteBytes => DiskUse::WriteBytes,
-            DiskOperation::Reads => DiskUse::Reads,
-            DiskOperation::Writes => DiskUse::Writes,
+            DiskOperation::ReadBytes => DiskLimitKind::ReadBytes,
+            DiskOperation::WriteBytes => DiskLimitKind::WriteBytes,
+            DiskOperation::ReadOps => DiskLimitKind::ReadOps,
+            DiskOperation::WriteOps => DiskLimitKind::WriteOps,
         };
         limits.io.push(DiskLimit { path, disk, kind, max });
     }
@@ -35,7 +35,7 @@ pub(crate) fn apply(
 
 /// Converts `ulimit` entries to the supervisor's type.
 pub(crate) fn rlimits(ulimit: Vec<Ulimit>) -> Vec<Rlimit> {
-    ulimit.into_iter().map(|Ulimit { number, soft, hard }| Rlimit { number, soft, hard }).collect()
+    ulimit.into_iter().map(|Ulimit { resource, soft, hard }| Rlimit { resource, soft, hard }).collect()
 }
 
 #[cfg(test)]
@@ -49,10 +49,10 @@ mod tests {
     const KEYS: [Key; 9] = concat_keys([]);
 
     fn limits(config: &Value) -> Result<(Limits, Vec<Rlimit>), String> {
-        let reader = Reader::interpolated("d", &KEYS, config).map_err(|error| error.to_string())?;
+        let reader = ConfigReader::interpolated("d", &KEYS, config).map_err(|error| error.to_string())?;
         let mut limits = Limits { cpu_shares: 500, core_mhz: 2000, ..Limits::default() };
-        let wanted = ResourceOptions::read(&reader).and_then(|wanted| apply(wanted, &reader, &mut limits));
-        wanted.map(|ulimit| (limits, ulimit)).map_err(|error| error.to_string())
+        let parsed = ResourceOptions::read(&reader).and_then(|parsed| apply(parsed, &reader, &mut limits));
+        parsed.map(|ulimit| (limits, ulimit)).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -61,16 +61,16 @@ mod tests {
             "io_weight": "200"});
         let (found, ulimit) = limits(&config).unwrap();
         assert_eq!((found.cpu_quota, found.pids, found.nice, found.io_weight), (Some(250_000), Some(50), 5, Some(200)));
-        assert_eq!(ulimit[1], Rlimit { number: libc::RLIMIT_NOFILE, soft: 10, hard: 20 });
+        assert_eq!(ulimit[1], Rlimit { resource: libc::RLIMIT_NOFILE, soft: 10, hard: 20 });
         assert_eq!(ulimit[0].soft, u64::MAX);
         let (found, ulimit) = limits(&json!({"pids_limit": 0})).unwrap();
         assert_eq!((found.pids, found.cpu_quota, ulimit.len()), (None, None, 0));
     }
 
     #[test]
-    fn the_numbers_of_limits_are_this_kernels() {
+    fn rlimit_numbers_match_the_kernel() {
         let config = json!({"ulimit": {"core": 1, "memlock": 1, "nproc": 1, "rtprio": 1, "rttime": 1, "stack": 1}});
-        let numbers: Vec<_> = limits(&config).unwrap().1.iter().map(|limit| limit.number).collect();
+        let numbers: Vec<_> = limits(&config).unwrap().1.iter().map(|limit| limit.resource).collect();
         let expected = [
             libc::RLIMIT_CORE,
             libc::RLIMIT_MEMLOCK,
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn limits_that_raise_cpu_priority_are_detected() {
         let cpu_priority_key = |config: Value| {
-            ResourceOptions::read(&Reader::interpolated("d", &KEYS, &config).unwrap()).unwrap().cpu_priority_key()
+            ResourceOptions::read(&ConfigReader::interpolated("d", &KEYS, &config).unwrap()).unwrap().cpu_priority_key()
         };
         for limit in ["rtprio", "nice"] {
             assert_eq!(
@@ -117,11 +117,12 @@ mod tests {
     }
 
     #[test]
-    fn at_registration_texts_that_are_to_be_interpolated_pass_and_others_do_not() {
-        let check = |config: &Value| ResourceOptions::read(&Reader::as_written("d", &KEYS, config).unwrap()).map(drop);
-        let open = json!({"nice": "${meta.nice}", "ulimit": {"nofile": "${meta.files}"},
+    fn registration_skips_values_that_need_interpolation() {
+        let check =
+            |config: &Value| ResourceOptions::read(&ConfigReader::as_written("d", &KEYS, config).unwrap()).map(drop);
+        let uninterpolated = json!({"nice": "${meta.nice}", "ulimit": {"nofile": "${meta.files}"},
             "io_read_iops_max": {"${meta.disk}": "5", "/srv": "${meta.most}"}});
-        assert_eq!(check(&open), Ok(()));
+        assert_eq!(check(&uninterpolated), Ok(()));
         assert!(check(&json!({"io_write_bandwidth_max": {"/srv": "x"}})).is_err());
         assert_eq!(
             check(&json!({"io_write_bandwidth_max": {"/no/such": "1G"}})),

@@ -5,32 +5,36 @@ use nomadd_supervisor::container::Propagation;
 use nomadd_taskconfig::docker::{keys, options};
 use nomadd_taskconfig::isolation::{EXEC_KEYS, JAVA_KEYS};
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 use crate::task::TaskContext;
 use crate::{docker, exec, java, qemu};
 
 /// Returns the warnings for a task. An invalid configuration has none, because preparing the task reports the error.
 ///
 /// `plugin_pids_limit` is the `pids_limit` of the docker plugin, or 0.
-pub(crate) fn of_task(driver: &str, task: &TaskContext, plugin_pids_limit: u64) -> Vec<String> {
+pub(crate) fn for_task(driver: &str, task: &TaskContext, plugin_pids_limit: u64) -> Vec<String> {
     let warnings = match driver {
-        exec::NAME => Reader::interpolated(driver, &EXEC_KEYS, &task.config).map(|config| isolated(&config, task)),
-        java::NAME => Reader::interpolated(driver, &JAVA_KEYS, &task.config).map(|config| isolated(&config, task)),
-        qemu::NAME => return virtual_machine(task),
-        name if docker::NAMES.contains(&name) => Reader::interpolated(driver, &keys::KEYS, &task.config)
-            .and_then(|config| container(&config, task, plugin_pids_limit)),
+        exec::NAME => {
+            ConfigReader::interpolated(driver, &EXEC_KEYS, &task.config).map(|config| isolation_warnings(&config, task))
+        }
+        java::NAME => {
+            ConfigReader::interpolated(driver, &JAVA_KEYS, &task.config).map(|config| isolation_warnings(&config, task))
+        }
+        qemu::NAME => return qemu_warnings(task),
+        name if docker::DRIVER_NAMES.contains(&name) => ConfigReader::interpolated(driver, &keys::KEYS, &task.config)
+            .and_then(|config| container_warnings(&config, task, plugin_pids_limit)),
         _ => return Vec::new(),
     };
     warnings.unwrap_or_default().iter().map(ToString::to_string).collect()
 }
 
-fn isolated(config: &Reader<'_>, task: &TaskContext) -> Vec<ConfigError> {
+fn isolation_warnings(config: &ConfigReader<'_>, task: &TaskContext) -> Vec<ConfigError> {
     let is_ignored = config.is_false("no_new_privileges") && !matches!(task.user.as_deref(), Some("root" | "0"));
     let reason = "is false, which has no effect: it is always on for users other than root";
     is_ignored.then(|| config.error("no_new_privileges", reason)).into_iter().collect()
 }
 
-fn virtual_machine(task: &TaskContext) -> Vec<String> {
+fn qemu_warnings(task: &TaskContext) -> Vec<String> {
     let ignored = task.volumes.iter().filter(|volume| volume.propagation == Propagation::Bidirectional);
     ignored
         .map(|volume| {
@@ -39,15 +43,19 @@ fn virtual_machine(task: &TaskContext) -> Vec<String> {
         .collect()
 }
 
-fn container(config: &Reader<'_>, task: &TaskContext, plugin_pids_limit: u64) -> Result<Vec<ConfigError>, ConfigError> {
+fn container_warnings(
+    config: &ConfigReader<'_>,
+    task: &TaskContext,
+    plugin_pids_limit: u64,
+) -> Result<Vec<ConfigError>, ConfigError> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, reason: &str| warnings.push(config.error(key, reason));
     if let Some(memory) = task.limits.memory_bytes {
         let megabytes = memory >> 20;
-        if options::positive(config, "memory_hard_limit")?.is_some_and(|limit| limit < megabytes) {
+        if options::positive_size(config, "memory_hard_limit")?.is_some_and(|limit| limit < megabytes) {
             warn("memory_hard_limit", &format!("is below the task's memory, so the limit is {megabytes} MB"));
         }
-        if options::positive(config, "memory_reservation")?.is_some_and(|reserved| reserved > memory) {
+        if options::positive_size(config, "memory_reservation")?.is_some_and(|reserved| reserved > memory) {
             warn("memory_reservation", &format!("is capped at the task's memory of {megabytes} MB"));
         }
     }
@@ -58,7 +66,7 @@ fn container(config: &Reader<'_>, task: &TaskContext, plugin_pids_limit: u64) ->
         };
         warn("pids_limit", &format!("is -1, but {limit} applies"));
     }
-    if config.text("network_mode") == "bridge" && task.network.namespace.is_none() {
+    if config.string("network_mode") == "bridge" && task.network.namespace.is_none() {
         warn(
             "network_mode",
             "is \"bridge\", but the container uses the host's network: set mode = \"bridge\" in the group's network block",
@@ -75,7 +83,7 @@ mod tests {
     use crate::testing::context;
 
     #[test]
-    fn a_value_that_the_node_caps_or_ignores_draws_a_warning() {
+    fn capped_or_ignored_values_cause_a_warning() {
         for (driver, config, expected) in [
             ("docker", json!({"image": "x", "memory_hard_limit": 10}), "so the limit is 64 MB"),
             ("podman", json!({"image": "x", "memory_reservation": "1g"}), "capped at the task's memory of 64 MB"),
@@ -85,9 +93,9 @@ mod tests {
         ] {
             let mut task = context(config);
             task.limits.memory_bytes = Some(64 << 20);
-            let warnings = of_task(driver, &task, 100);
-            assert!(matches!(&warnings[..], [only] if only.contains(expected)), "{warnings:?}");
+            let warnings = for_task(driver, &task, 100);
+            assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{warnings:?}");
         }
-        assert!(of_task("docker", &context(json!({"image": "x", "pids_limit": 5})), 100).is_empty());
+        assert!(for_task("docker", &context(json!({"image": "x", "pids_limit": 5})), 100).is_empty());
     }
 }

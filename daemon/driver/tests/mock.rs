@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nomadd_driver::registry::{Support, Switch};
+use nomadd_driver::registry::{DriverState, Support};
 use nomadd_driver::{DriverConfig, Launch, MockSpec, RawExecConfig, Registry, SignalSource, TaskContext, TaskNetwork};
 use nomadd_runtime::Runtime;
 use nomadd_supervisor::logs::{Stream, list};
@@ -14,7 +14,7 @@ use nomadd_supervisor::{ExitStatus, Handle, Labels, Limits, LogSpec, SignalError
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-fn log(directory: &Path) -> LogSpec {
+fn log_spec(directory: &Path) -> LogSpec {
     LogSpec {
         directory: directory.to_owned(),
         task: "web".to_owned(),
@@ -25,7 +25,7 @@ fn log(directory: &Path) -> LogSpec {
 }
 
 fn spec(config: Value) -> MockSpec {
-    MockSpec::read(TaskHandleId::new("a", "web"), &config, log(Path::new("/no/such"))).unwrap()
+    MockSpec::read(TaskHandleId::new("a", "web"), &config, log_spec(Path::new("/no/such"))).unwrap()
 }
 
 async fn start(config: Value) -> Handle {
@@ -33,18 +33,18 @@ async fn start(config: Value) -> Handle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_runs_for_its_time_and_ends_as_it_says() {
+async fn task_exits_with_the_configured_status_after_run_for() {
     let start_time = Instant::now();
     let handle = start(json!({"run_for": "90s", "exit_code": 3, "exit_err_msg": "oh"})).await;
     let status = handle.wait().await;
     assert_eq!(start_time.elapsed().as_secs(), 90);
     assert_eq!((status.exit_code, status.error.as_deref()), (3, Some("oh")));
-    assert_eq!(handle.signal(1).await, Err(SignalError::Ended));
+    assert_eq!(handle.signal(1).await, Err(SignalError::TaskExited));
     assert!(start(json!({})).await.wait().await.is_success());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_waits_and_fails_as_it_says() {
+async fn start_blocks_and_fails_as_configured() {
     let start_time = Instant::now();
     let config = json!({"start_block_for": "5s", "start_error": "no luck", "start_error_recoverable": true});
     let error = spec(config).start(&Runtime::simulated(1)).await.unwrap_err();
@@ -55,7 +55,7 @@ async fn a_start_waits_and_fails_as_it_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_is_obeyed_after_kill_after_or_ends_in_a_kill() {
+async fn stop_takes_kill_after_or_times_out_into_a_kill() {
     let start_time = Instant::now();
     let handle = start(json!({"run_for": "1h", "kill_after": "3s", "exit_code": 2})).await;
     handle.stop(2, Duration::from_secs(5)).await.unwrap();
@@ -68,7 +68,7 @@ async fn a_stop_is_obeyed_after_kill_after_or_ends_in_a_kill() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signals_are_taken_or_refused_as_it_says_and_a_kill_kills() {
+async fn signals_honor_signal_error_and_kill_always_works() {
     let handle = start(json!({"run_for": "1h", "signal_error": "not now"})).await;
     assert_eq!(handle.signal(1).await, Err(SignalError::Refused("not now".into())));
     handle.kill().await.unwrap();
@@ -99,7 +99,7 @@ async fn output_is_written_and_repeated_into_the_log_files() {
         "run_for": "10s", "stdout_string": "tick\n", "stdout_repeat": 3, "stdout_repeat_duration": "2s",
         "stderr_string": "once",
     });
-    let spec = MockSpec::read(TaskHandleId::new("a", "web"), &config, log(&dir)).unwrap();
+    let spec = MockSpec::read(TaskHandleId::new("a", "web"), &config, log_spec(&dir)).unwrap();
     spec.start(&Runtime::simulated(1)).await.unwrap().wait().await;
     let read = |stream| std::fs::read_to_string(&list(&dir, "web", stream).unwrap()[0].path).unwrap();
     assert_eq!(read(Stream::Stdout), "tick\n".repeat(4));
@@ -121,10 +121,11 @@ async fn ten_thousand_mock_tasks_run_at_once() {
 }
 
 #[test]
-fn the_registry_yields_what_each_driver_runs_and_refuses_others() {
+fn registry_prepares_known_drivers_and_rejects_unknown_ones() {
     let raw_exec = RawExecConfig { enabled: true, ..RawExecConfig::default() };
     let registry =
-        Registry::new(&DriverConfig { raw_exec, mock_driver: Switch::On, ..DriverConfig::default() }).unwrap();
+        Registry::new(&DriverConfig { raw_exec, mock_driver: DriverState::Enabled, ..DriverConfig::default() })
+            .unwrap();
     let context = |config: Value| TaskContext {
         id: TaskHandleId::new("a", "web"),
         labels: Labels::default(),
@@ -137,7 +138,7 @@ fn the_registry_yields_what_each_driver_runs_and_refuses_others() {
         image: None,
         network: TaskNetwork::default(),
         limits: Limits::default(),
-        log: log(Path::new("/tmp")),
+        log: log_spec(Path::new("/tmp")),
         state_directory: PathBuf::from("/tmp/state"),
         kill_signal: 2,
         signal_source: SignalSource::Driver,
@@ -148,6 +149,6 @@ fn the_registry_yields_what_each_driver_runs_and_refuses_others() {
     assert!(matches!(registry.prepare("mock_driver", context(json!({}))).unwrap(), Launch::Mock(_)));
     let error = registry.prepare("rawexec", context(json!({}))).unwrap_err().to_string();
     assert_eq!(error, "driver \"rawexec\" is not available on this node; did you mean \"raw_exec\"?");
-    assert_eq!(registry.capabilities("raw_exec").unwrap().exec, Support::Yes);
+    assert_eq!(registry.capabilities("raw_exec").unwrap().exec, Support::Supported);
     assert_eq!(registry.capabilities("docker"), None);
 }

@@ -5,10 +5,10 @@ use std::cell::Cell;
 
 use serde_json::Value;
 
-use super::{Expression, FilterError, Test, parse_bool};
+use super::{Expression, FilterError, Operator, parse_bool};
 
 /// Fields that are maps with user-defined keys, where a missing key is not an error.
-const MAPS: &[&str] = &[
+const MAP_FIELDS: &[&str] = &[
     "Meta",
     "Attributes",
     "Links",
@@ -40,50 +40,50 @@ const MAPS: &[&str] = &[
 ];
 
 /// Names that `any` and `all` bind, innermost last.
-type Bound<'a> = [(&'a str, Cow<'a, Value>)];
+type Bindings<'a> = [(&'a str, Cow<'a, Value>)];
 
 /// Evaluates an expression. `steps` is the remaining step budget for this object.
 pub(super) fn expression(
     parsed: &Expression,
     object: &Value,
-    bound: &Bound<'_>,
+    bindings: &Bindings<'_>,
     steps: &Cell<usize>,
 ) -> Result<bool, FilterError> {
     consume_steps(steps, 1)?;
-    let evaluate_part = |part: &Expression| expression(part, object, bound, steps);
+    let evaluate_part = |part: &Expression| expression(part, object, bindings, steps);
     match parsed {
         Expression::And(left, right) => Ok(evaluate_part(left)? && evaluate_part(right)?),
         Expression::Or(left, right) => Ok(evaluate_part(left)? || evaluate_part(right)?),
         Expression::Not(inner) => Ok(!evaluate_part(inner)?),
-        Expression::Match { selector, test } => apply_test(selector, test, find(selector, object, bound)?),
-        Expression::Each { all, selector, names, inner } => {
-            let found = find(selector, object, bound)?;
+        Expression::Match { selector, test } => apply_test(selector, test, select(selector, object, bindings)?),
+        Expression::Quantifier { all, selector, names, inner } => {
+            let found = select(selector, object, bindings)?;
             let pairs: Vec<(Value, &Value)> = match found {
                 Some(Value::Array(items)) => {
-                    items.iter().enumerate().map(|(at, item)| (Value::from(at), item)).collect()
+                    items.iter().enumerate().map(|(index, item)| (Value::from(index), item)).collect()
                 }
                 Some(Value::Object(fields)) => {
                     fields.iter().map(|(key, item)| (Value::from(key.as_str()), item)).collect()
                 }
                 None | Some(Value::Null) => Vec::new(),
-                Some(other) => return Err(mismatch("any and all", selector, other)),
+                Some(other) => return Err(type_mismatch("any and all", selector, other)),
             };
             consume_steps(steps, pairs.len())?;
             let is_map = matches!(found, Some(Value::Object(_)));
             for (key, item) in pairs {
-                let mut inner_bound = bound.to_vec();
+                let mut inner_bindings = bindings.to_vec();
                 match names.as_slice() {
                     // With one name a list gives its items, a map its keys.
-                    [only] => {
-                        inner_bound.push((only, if is_map { Cow::Owned(key) } else { Cow::Borrowed(item) }));
+                    [name] => {
+                        inner_bindings.push((name, if is_map { Cow::Owned(key) } else { Cow::Borrowed(item) }));
                     }
                     [first, second] => {
-                        inner_bound.push((first, Cow::Owned(key)));
-                        inner_bound.push((second, Cow::Borrowed(item)));
+                        inner_bindings.push((first, Cow::Owned(key)));
+                        inner_bindings.push((second, Cow::Borrowed(item)));
                     }
                     _ => {}
                 }
-                if expression(inner, object, &inner_bound, steps)? != *all {
+                if expression(inner, object, &inner_bindings, steps)? != *all {
                     return Ok(!*all);
                 }
             }
@@ -97,9 +97,13 @@ fn consume_steps(steps: &Cell<usize>, count: usize) -> Result<(), FilterError> {
     Ok(())
 }
 
-fn find<'a>(selector: &[String], object: &'a Value, bound: &'a Bound<'_>) -> Result<Option<&'a Value>, FilterError> {
+fn select<'a>(
+    selector: &[String],
+    object: &'a Value,
+    bindings: &'a Bindings<'_>,
+) -> Result<Option<&'a Value>, FilterError> {
     let (mut value, mut in_map, skip) =
-        match bound.iter().rev().find(|(name, _)| selector.first().is_some_and(|s| s == name)) {
+        match bindings.iter().rev().find(|(name, _)| selector.first().is_some_and(|s| s == name)) {
             Some((_, value)) => (value.as_ref(), false, 1),
             None => (object, false, 0),
         };
@@ -108,16 +112,16 @@ fn find<'a>(selector: &[String], object: &'a Value, bound: &'a Bound<'_>) -> Res
             Value::Object(fields) => fields.get(name).or_else(|| {
                 fields.iter().find(|(key, _)| !in_map && key.eq_ignore_ascii_case(name)).map(|(_, field)| field)
             }),
-            Value::Array(items) => name.parse::<usize>().ok().and_then(|at| items.get(at)),
+            Value::Array(items) => name.parse::<usize>().ok().and_then(|index| items.get(index)),
             _ => None,
         };
         match next {
             Some(next) => {
-                in_map = MAPS.contains(&name.as_str()) && next.is_object() && !in_map;
+                in_map = MAP_FIELDS.contains(&name.as_str()) && next.is_object() && !in_map;
                 value = next;
             }
             None if in_map || value.is_null() || value.is_array() => return Ok(None),
-            None if part > skip && MAPS.contains(&selector[part - 1].as_str()) => return Ok(None),
+            None if part > skip && MAP_FIELDS.contains(&selector[part - 1].as_str()) => return Ok(None),
             None => {
                 let hint = match value {
                     Value::Object(fields) => nomadd_text::nearest(name, fields.keys().map(String::as_str)),
@@ -127,7 +131,7 @@ fn find<'a>(selector: &[String], object: &'a Value, bound: &'a Bound<'_>) -> Res
                     path: selector.join("/"),
                     part,
                     name: name.clone(),
-                    hint: hint.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default(),
+                    hint: hint.map(|suggestion| format!("; did you mean {suggestion:?}?")).unwrap_or_default(),
                 });
             }
         }
@@ -135,71 +139,74 @@ fn find<'a>(selector: &[String], object: &'a Value, bound: &'a Bound<'_>) -> Res
     Ok(Some(value))
 }
 
-fn apply_test(selector: &[String], test: &Test, found: Option<&Value>) -> Result<bool, FilterError> {
+fn apply_test(selector: &[String], test: &Operator, found: Option<&Value>) -> Result<bool, FilterError> {
     let Some(value) = found else {
-        return Ok(matches!(test, Test::NotEqual(_) | Test::NotContains(_) | Test::NotMatches(_) | Test::Empty));
+        return Ok(matches!(
+            test,
+            Operator::NotEqual(_) | Operator::NotContains(_) | Operator::NotMatches(_) | Operator::Empty
+        ));
     };
     match test {
-        Test::Equal(wanted) => equal(selector, value, wanted),
-        Test::NotEqual(wanted) => equal(selector, value, wanted).map(|same| !same),
-        Test::Contains(wanted) => contains(selector, value, wanted),
-        Test::NotContains(wanted) => contains(selector, value, wanted).map(|inside| !inside),
-        Test::Empty => empty(selector, value),
-        Test::NotEmpty => empty(selector, value).map(|is_empty| !is_empty),
-        Test::Matches(regex) => Ok(regex.is_match(&text(selector, value)?)),
-        Test::NotMatches(regex) => Ok(!regex.is_match(&text(selector, value)?)),
+        Operator::Equal(operand) => is_equal(selector, value, operand),
+        Operator::NotEqual(operand) => is_equal(selector, value, operand).map(|equals| !equals),
+        Operator::Contains(operand) => contains(selector, value, operand),
+        Operator::NotContains(operand) => contains(selector, value, operand).map(|is_contained| !is_contained),
+        Operator::Empty => is_empty_value(selector, value),
+        Operator::NotEmpty => is_empty_value(selector, value).map(|is_empty| !is_empty),
+        Operator::Matches(regex) => Ok(regex.is_match(&as_text(selector, value)?)),
+        Operator::NotMatches(regex) => Ok(!regex.is_match(&as_text(selector, value)?)),
     }
 }
 
-fn equal(selector: &[String], value: &Value, wanted: &str) -> Result<bool, FilterError> {
+fn is_equal(selector: &[String], value: &Value, operand: &str) -> Result<bool, FilterError> {
     match value {
-        Value::String(text) => Ok(text == wanted),
-        Value::Number(number) => Ok(match (number.as_i64(), wanted.parse::<i64>()) {
-            (Some(number), Ok(wanted)) => number == wanted,
-            _ => number.as_f64() == wanted.parse::<f64>().ok(),
+        Value::String(text) => Ok(text == operand),
+        Value::Number(number) => Ok(match (number.as_i64(), operand.parse::<i64>()) {
+            (Some(number), Ok(operand)) => number == operand,
+            _ => number.as_f64() == operand.parse::<f64>().ok(),
         }),
-        Value::Bool(flag) => Ok(parse_bool(wanted) == Some(*flag)),
-        Value::Null => Ok(wanted.is_empty()),
-        other => Err(mismatch("==", selector, other)),
+        Value::Bool(flag) => Ok(parse_bool(operand) == Some(*flag)),
+        Value::Null => Ok(operand.is_empty()),
+        other => Err(type_mismatch("==", selector, other)),
     }
 }
 
-fn contains(selector: &[String], value: &Value, wanted: &str) -> Result<bool, FilterError> {
+fn contains(selector: &[String], value: &Value, operand: &str) -> Result<bool, FilterError> {
     match value {
-        Value::String(text) => Ok(text.contains(wanted)),
-        Value::Object(fields) => Ok(fields.contains_key(wanted)),
+        Value::String(text) => Ok(text.contains(operand)),
+        Value::Object(fields) => Ok(fields.contains_key(operand)),
         Value::Null => Ok(false),
         Value::Array(items) => {
             for item in items {
-                if equal(selector, item, wanted)? {
+                if is_equal(selector, item, operand)? {
                     return Ok(true);
                 }
             }
             Ok(false)
         }
-        other => Err(mismatch("in", selector, other)),
+        other => Err(type_mismatch("in", selector, other)),
     }
 }
 
-fn empty(selector: &[String], value: &Value) -> Result<bool, FilterError> {
+fn is_empty_value(selector: &[String], value: &Value) -> Result<bool, FilterError> {
     match value {
         Value::String(text) => Ok(text.is_empty()),
         Value::Array(items) => Ok(items.is_empty()),
         Value::Object(fields) => Ok(fields.is_empty()),
         Value::Null => Ok(true),
-        other => Err(mismatch("is empty", selector, other)),
+        other => Err(type_mismatch("is empty", selector, other)),
     }
 }
 
-fn text<'a>(selector: &[String], value: &'a Value) -> Result<Cow<'a, str>, FilterError> {
+fn as_text<'a>(selector: &[String], value: &'a Value) -> Result<Cow<'a, str>, FilterError> {
     match value {
         Value::String(text) => Ok(Cow::Borrowed(text)),
         Value::Null => Ok(Cow::Borrowed("")),
-        other => Err(mismatch("matches", selector, other)),
+        other => Err(type_mismatch("matches", selector, other)),
     }
 }
 
-fn mismatch(operator: &'static str, selector: &[String], value: &Value) -> FilterError {
+fn type_mismatch(operator: &'static str, selector: &[String], value: &Value) -> FilterError {
     let found = match value {
         Value::Null => "nothing",
         Value::Bool(_) => "a boolean",

@@ -7,41 +7,41 @@ use serde::ser::{Error as _, Impossible, Serialize, SerializeMap, Serializer};
 use serde_json::{Error, Map, Value};
 
 /// Serializes the fields with these names, ignoring case.
-pub(super) fn named<T: Serialize>(object: &T, names: &[String]) -> Result<Map<String, Value>, Error> {
-    object.serialize(Fields { names, name: String::new(), found: Map::new() })
+pub(super) fn serialize_selected<T: Serialize>(object: &T, names: &[String]) -> Result<Map<String, Value>, Error> {
+    object.serialize(FieldSelector { names, current_key: String::new(), selected: Map::new() })
 }
 
 /// A serializer that collects the selected fields of one object.
-struct Fields<'a> {
+struct FieldSelector<'a> {
     names: &'a [String],
     /// The field whose value comes next.
-    name: String,
-    found: Map<String, Value>,
+    current_key: String,
+    selected: Map<String, Value>,
 }
 
-impl SerializeMap for Fields<'_> {
+impl SerializeMap for FieldSelector<'_> {
     type Ok = Map<String, Value>;
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.name.clear();
-        write!(self.name, "{}", Name(key)).map_err(Error::custom)
+        self.current_key.clear();
+        write!(self.current_key, "{}", KeyDisplay(key)).map_err(Error::custom)
     }
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        if self.names.iter().any(|name| name.eq_ignore_ascii_case(&self.name)) {
-            self.found.insert(self.name.clone(), serde_json::to_value(value)?);
+        if self.names.iter().any(|name| name.eq_ignore_ascii_case(&self.current_key)) {
+            self.selected.insert(self.current_key.clone(), serde_json::to_value(value)?);
         }
         Ok(())
     }
     fn end(self) -> Result<Self::Ok, Error> {
-        Ok(self.found)
+        Ok(self.selected)
     }
 }
 
 /// Converts a map key to a string.
-struct Name<'a, T: ?Sized>(&'a T);
+struct KeyDisplay<'a, T: ?Sized>(&'a T);
 
-impl<T: Serialize + ?Sized> Display for Name<'_, T> {
+impl<T: Serialize + ?Sized> Display for KeyDisplay<'_, T> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.0.serialize(f)
     }
@@ -59,7 +59,7 @@ macro_rules! no_objects {
     )*};
 }
 
-impl Serializer for Fields<'_> {
+impl Serializer for FieldSelector<'_> {
     type Ok = Map<String, Value>;
     type Error = Error;
     type SerializeSeq = Impossible<Self::Ok, Error>;

@@ -17,11 +17,11 @@ use serde_json::{Map, Value};
 pub struct Filter {
     expression: Expression,
     /// The top-level fields that the expression refers to, in the case they were written in.
-    names: Vec<String>,
+    field_names: Vec<String>,
 }
 
 /// The longest expression, in bytes.
-const MAX_LENGTH: usize = 4096;
+const MAX_EXPRESSION_BYTES: usize = 4096;
 /// The deepest nesting of `not`, parentheses, `any` and `all`.
 const MAX_DEPTH: usize = 32;
 /// The step budget per object. Nested `any` and `all` multiply the steps, and the caller waits for all of them.
@@ -31,15 +31,15 @@ const MAX_STEPS: usize = 10_000;
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
     /// The text is not a valid expression.
-    #[error("failed to read filter expression: 1:{} ({at}): {reason}", at + 1)]
+    #[error("failed to read filter expression: 1:{} ({offset}): {reason}", offset + 1)]
     Syntax {
         /// The byte offset of the error.
-        at: usize,
+        offset: usize,
         /// What was expected.
         reason: String,
     },
     /// The text is too long.
-    #[error("failed to read filter expression: it has {0} bytes; at most {MAX_LENGTH} are allowed")]
+    #[error("failed to read filter expression: it has {0} bytes; at most {MAX_EXPRESSION_BYTES} are allowed")]
     TooLong(usize),
     /// The evaluation exceeded its step budget.
     #[error("the filter takes more than {MAX_STEPS} steps for one object: nest fewer \"any\" and \"all\"")]
@@ -73,23 +73,23 @@ pub enum FilterError {
 impl Filter {
     /// Parses an expression.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
-        if text.len() > MAX_LENGTH {
+        if text.len() > MAX_EXPRESSION_BYTES {
             return Err(FilterError::TooLong(text.len()));
         }
         let expression = parse::expression(text)?;
-        let mut names = Vec::new();
-        expression.name_fields(&mut names);
-        names.sort_unstable();
-        names.dedup();
-        Ok(Self { expression, names })
+        let mut field_names = Vec::new();
+        expression.collect_field_names(&mut field_names);
+        field_names.sort_unstable();
+        field_names.dedup();
+        Ok(Self { expression, field_names })
     }
     /// Whether the expression refers to this top-level field.
     pub fn uses_field(&self, field: &str) -> bool {
-        self.names.iter().any(|name| name.eq_ignore_ascii_case(field))
+        self.field_names.iter().any(|name| name.eq_ignore_ascii_case(field))
     }
     /// Serializes only the fields of `object` that the expression refers to.
-    pub fn fields_of<T: Serialize>(&self, object: &T) -> Result<Map<String, Value>, serde_json::Error> {
-        fields::named(object, &self.names)
+    pub fn serialize_used_fields<T: Serialize>(&self, object: &T) -> Result<Map<String, Value>, serde_json::Error> {
+        fields::serialize_selected(object, &self.field_names)
     }
     /// Whether the JSON form of an object matches.
     pub fn matches(&self, object: &Value) -> Result<bool, FilterError> {
@@ -102,30 +102,30 @@ enum Expression {
     And(Box<Expression>, Box<Expression>),
     Or(Box<Expression>, Box<Expression>),
     Not(Box<Expression>),
-    Match { selector: Vec<String>, test: Test },
-    Each { all: bool, selector: Vec<String>, names: Vec<String>, inner: Box<Expression> },
+    Match { selector: Vec<String>, test: Operator },
+    Quantifier { all: bool, selector: Vec<String>, names: Vec<String>, inner: Box<Expression> },
 }
 
 impl Expression {
     /// Adds the first part of each selector: field names, and names bound by `any` and `all`.
-    fn name_fields(&self, names: &mut Vec<String>) {
+    fn collect_field_names(&self, names: &mut Vec<String>) {
         match self {
             Self::And(left, right) | Self::Or(left, right) => {
-                left.name_fields(names);
-                right.name_fields(names);
+                left.collect_field_names(names);
+                right.collect_field_names(names);
             }
-            Self::Not(inner) => inner.name_fields(names),
+            Self::Not(inner) => inner.collect_field_names(names),
             Self::Match { selector, .. } => names.extend(selector.first().cloned()),
-            Self::Each { selector, inner, .. } => {
+            Self::Quantifier { selector, inner, .. } => {
                 names.extend(selector.first().cloned());
-                inner.name_fields(names);
+                inner.collect_field_names(names);
             }
         }
     }
 }
 
 #[derive(Clone, Debug)]
-enum Test {
+enum Operator {
     Equal(String),
     NotEqual(String),
     /// The selected list, map or string contains the value.
@@ -188,18 +188,18 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_cause_and_position() {
-        let failed = |text: &str| match Filter::parse(text) {
+    fn errors_report_the_cause_and_position() {
+        let error_for = |text: &str| match Filter::parse(text) {
             Err(error) => error.to_string(),
             Ok(filter) => filter.matches(&node()).unwrap_err().to_string(),
         };
-        assert!(failed("Type is bad").contains("1:9 (8)"), "{}", failed("Type is bad"));
-        assert!(failed("Nope == \"x\"").contains("couldn't find key: struct field with name \"Nope\""));
-        assert!(failed("Statuss == x").contains("did you mean \"Status\"?"));
-        assert!(failed("ID matches \"(\"").contains("1:12"));
-        assert!(failed(&"(".repeat(100)).contains("nested"));
-        assert!(failed(&"a".repeat(5000)).contains("5000 bytes"));
-        assert!(failed("").contains("1:1 (0)"));
+        assert!(error_for("Type is bad").contains("1:9 (8)"), "{}", error_for("Type is bad"));
+        assert!(error_for("Nope == \"x\"").contains("couldn't find key: struct field with name \"Nope\""));
+        assert!(error_for("Statuss == x").contains("did you mean \"Status\"?"));
+        assert!(error_for("ID matches \"(\"").contains("1:12"));
+        assert!(error_for(&"(".repeat(100)).contains("nested"));
+        assert!(error_for(&"a".repeat(5000)).contains("5000 bytes"));
+        assert!(error_for("").contains("1:1 (0)"));
     }
 
     #[test]

@@ -2,19 +2,19 @@
 
 use regex::RegexBuilder;
 
-use super::{Expression, FilterError, MAX_DEPTH, Test};
+use super::{Expression, FilterError, MAX_DEPTH, Operator};
 
 /// The largest compiled regular expression, in bytes.
-const MAX_REGEX: usize = 1 << 18;
+const MAX_REGEX_BYTES: usize = 1 << 18;
 /// The maximum number of regular expressions. A short one such as `\w{9}` compiles to a large program, which stays in
 /// memory while a query blocks.
 const MAX_PATTERNS: usize = 8;
 
 pub(super) fn expression(text: &str) -> Result<Expression, FilterError> {
-    let mut parser = Parser { text, at: 0, depth: 0, patterns: 0 };
-    let parsed = parser.or()?;
+    let mut parser = Parser { text, position: 0, depth: 0, pattern_count: 0 };
+    let parsed = parser.parse_or()?;
     parser.skip_whitespace();
-    if parser.at < text.len() {
+    if parser.position < text.len() {
         return Err(parser.syntax_error("an operator or the end of the expression was expected"));
     }
     Ok(parsed)
@@ -22,36 +22,36 @@ pub(super) fn expression(text: &str) -> Result<Expression, FilterError> {
 
 struct Parser<'a> {
     text: &'a str,
-    at: usize,
+    position: usize,
     depth: usize,
-    patterns: usize,
+    pattern_count: usize,
 }
 
 impl<'a> Parser<'a> {
     fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+        &self.text[self.position..]
     }
     fn syntax_error(&self, reason: impl Into<String>) -> FilterError {
-        FilterError::Syntax { at: self.at, reason: reason.into() }
+        FilterError::Syntax { offset: self.position, reason: reason.into() }
     }
     fn skip_whitespace(&mut self) {
         let rest = self.rest();
-        self.at += rest.len() - rest.trim_start().len();
+        self.position += rest.len() - rest.trim_start().len();
     }
-    fn symbol(&mut self, symbol: &str) -> bool {
+    fn eat_symbol(&mut self, symbol: &str) -> bool {
         self.skip_whitespace();
         let found = self.rest().starts_with(symbol);
         if found {
-            self.at += symbol.len();
+            self.position += symbol.len();
         }
         found
     }
     /// Consumes a keyword, unless it is only the start of a longer name.
-    fn word(&mut self, word: &str) -> bool {
+    fn eat_keyword(&mut self, keyword: &str) -> bool {
         self.skip_whitespace();
-        let found = self.rest().strip_prefix(word).is_some_and(|after| !after.starts_with(is_name));
+        let found = self.rest().strip_prefix(keyword).is_some_and(|after| !after.starts_with(is_name_char));
         if found {
-            self.at += word.len();
+            self.position += keyword.len();
         }
         found
     }
@@ -64,97 +64,97 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn or(&mut self) -> Result<Expression, FilterError> {
-        let mut left = self.and()?;
-        while self.word("or") {
-            left = Expression::Or(Box::new(left), Box::new(self.and()?));
+    fn parse_or(&mut self) -> Result<Expression, FilterError> {
+        let mut left = self.parse_and()?;
+        while self.eat_keyword("or") {
+            left = Expression::Or(Box::new(left), Box::new(self.parse_and()?));
         }
         Ok(left)
     }
-    fn and(&mut self) -> Result<Expression, FilterError> {
-        let mut left = self.unary()?;
-        while self.word("and") {
-            left = Expression::And(Box::new(left), Box::new(self.unary()?));
+    fn parse_and(&mut self) -> Result<Expression, FilterError> {
+        let mut left = self.parse_unary()?;
+        while self.eat_keyword("and") {
+            left = Expression::And(Box::new(left), Box::new(self.parse_unary()?));
         }
         Ok(left)
     }
-    fn unary(&mut self) -> Result<Expression, FilterError> {
+    fn parse_unary(&mut self) -> Result<Expression, FilterError> {
         self.enter_nesting()?;
-        let parsed = if self.word("not") {
-            Expression::Not(Box::new(self.unary()?))
-        } else if self.symbol("(") {
-            let inner = self.or()?;
-            if !self.symbol(")") {
+        let parsed = if self.eat_keyword("not") {
+            Expression::Not(Box::new(self.parse_unary()?))
+        } else if self.eat_symbol("(") {
+            let inner = self.parse_or()?;
+            if !self.eat_symbol(")") {
                 return Err(self.syntax_error("\")\" was expected"));
             }
             inner
-        } else if self.word("any") {
-            self.each(false)?
-        } else if self.word("all") {
-            self.each(true)?
+        } else if self.eat_keyword("any") {
+            self.parse_quantifier(false)?
+        } else if self.eat_keyword("all") {
+            self.parse_quantifier(true)?
         } else {
-            self.test()?
+            self.parse_match()?
         };
         self.depth -= 1;
         Ok(parsed)
     }
-    fn each(&mut self, all: bool) -> Result<Expression, FilterError> {
-        let selector = self.selector()?;
-        if !self.word("as") {
+    fn parse_quantifier(&mut self, all: bool) -> Result<Expression, FilterError> {
+        let selector = self.parse_selector()?;
+        if !self.eat_keyword("as") {
             return Err(self.syntax_error("\"as\" was expected"));
         }
-        let mut names = vec![self.name()?];
-        if self.symbol(",") {
-            names.push(self.name()?);
+        let mut names = vec![self.parse_name()?];
+        if self.eat_symbol(",") {
+            names.push(self.parse_name()?);
         }
-        if !self.symbol("{") {
+        if !self.eat_symbol("{") {
             return Err(self.syntax_error("\"{\" was expected"));
         }
-        let inner = Box::new(self.or()?);
-        if !self.symbol("}") {
+        let inner = Box::new(self.parse_or()?);
+        if !self.eat_symbol("}") {
             return Err(self.syntax_error("\"}\" was expected"));
         }
-        Ok(Expression::Each { all, selector, names, inner })
+        Ok(Expression::Quantifier { all, selector, names, inner })
     }
 
-    fn test(&mut self) -> Result<Expression, FilterError> {
+    fn parse_match(&mut self) -> Result<Expression, FilterError> {
         self.skip_whitespace();
-        let start = self.at;
+        let start = self.position;
         // `value in selector` begins with a value; everything else begins with a selector.
-        if let Ok(value) = self.value() {
-            if self.word("in") {
-                return Ok(Expression::Match { selector: self.selector()?, test: Test::Contains(value) });
+        if let Ok(value) = self.parse_value() {
+            if self.eat_keyword("in") {
+                return Ok(Expression::Match { selector: self.parse_selector()?, test: Operator::Contains(value) });
             }
-            let before_not = self.at;
-            if self.word("not") && self.word("in") {
-                return Ok(Expression::Match { selector: self.selector()?, test: Test::NotContains(value) });
+            let before_not = self.position;
+            if self.eat_keyword("not") && self.eat_keyword("in") {
+                return Ok(Expression::Match { selector: self.parse_selector()?, test: Operator::NotContains(value) });
             }
-            self.at = before_not;
+            self.position = before_not;
         }
-        self.at = start;
-        let selector = self.selector()?;
-        let test = if self.symbol("==") {
-            Test::Equal(self.value()?)
-        } else if self.symbol("!=") {
-            Test::NotEqual(self.value()?)
-        } else if self.word("contains") {
-            Test::Contains(self.value()?)
-        } else if self.word("matches") {
-            Test::Matches(self.regex()?)
-        } else if self.word("is") {
-            if self.word("empty") || self.word("nil") {
-                Test::Empty
-            } else if self.word("not") && (self.word("empty") || self.word("nil")) {
-                Test::NotEmpty
+        self.position = start;
+        let selector = self.parse_selector()?;
+        let test = if self.eat_symbol("==") {
+            Operator::Equal(self.parse_value()?)
+        } else if self.eat_symbol("!=") {
+            Operator::NotEqual(self.parse_value()?)
+        } else if self.eat_keyword("contains") {
+            Operator::Contains(self.parse_value()?)
+        } else if self.eat_keyword("matches") {
+            Operator::Matches(self.parse_regex()?)
+        } else if self.eat_keyword("is") {
+            if self.eat_keyword("empty") || self.eat_keyword("nil") {
+                Operator::Empty
+            } else if self.eat_keyword("not") && (self.eat_keyword("empty") || self.eat_keyword("nil")) {
+                Operator::NotEmpty
             } else {
                 self.skip_whitespace();
                 return Err(self.syntax_error("no match found, expected: \"empty\", \"nil\", \"not\" or [ \\t\\r\\n]"));
             }
-        } else if self.word("not") {
-            if self.word("contains") {
-                Test::NotContains(self.value()?)
-            } else if self.word("matches") {
-                Test::NotMatches(self.regex()?)
+        } else if self.eat_keyword("not") {
+            if self.eat_keyword("contains") {
+                Operator::NotContains(self.parse_value()?)
+            } else if self.eat_keyword("matches") {
+                Operator::NotMatches(self.parse_regex()?)
             } else {
                 return Err(self.syntax_error("no match found, expected: \"contains\", \"in\" or \"matches\""));
             }
@@ -167,32 +167,32 @@ impl<'a> Parser<'a> {
         Ok(Expression::Match { selector, test })
     }
 
-    fn name(&mut self) -> Result<String, FilterError> {
+    fn parse_name(&mut self) -> Result<String, FilterError> {
         self.skip_whitespace();
         let rest = self.rest();
-        let end = rest.find(|c: char| !is_name(c)).unwrap_or(rest.len());
+        let end = rest.find(|c: char| !is_name_char(c)).unwrap_or(rest.len());
         if end == 0 || rest.starts_with(|c: char| c.is_ascii_digit()) {
             return Err(self.syntax_error("a name was expected"));
         }
-        self.at += end;
+        self.position += end;
         Ok(rest[..end].to_owned())
     }
-    fn selector(&mut self) -> Result<Vec<String>, FilterError> {
+    fn parse_selector(&mut self) -> Result<Vec<String>, FilterError> {
         self.skip_whitespace();
         if self.rest().starts_with("\"/") {
-            let pointer = self.quoted()?;
+            let pointer = self.parse_quoted()?;
             return Ok(pointer[1..].split('/').map(|part| part.replace("~1", "/").replace("~0", "~")).collect());
         }
-        let mut parts = vec![self.name()?];
+        let mut parts = vec![self.parse_name()?];
         loop {
             if self.rest().starts_with('.') {
-                self.at += 1;
-                parts.push(self.name_or_number()?);
+                self.position += 1;
+                parts.push(self.parse_name_or_number()?);
             } else if self.rest().starts_with('[') {
-                self.at += 1;
+                self.position += 1;
                 self.skip_whitespace();
-                parts.push(self.quoted()?);
-                if !self.symbol("]") {
+                parts.push(self.parse_quoted()?);
+                if !self.eat_symbol("]") {
                     return Err(self.syntax_error("\"]\" was expected"));
                 }
             } else {
@@ -200,16 +200,16 @@ impl<'a> Parser<'a> {
             }
         }
     }
-    fn name_or_number(&mut self) -> Result<String, FilterError> {
+    fn parse_name_or_number(&mut self) -> Result<String, FilterError> {
         let rest = self.rest();
-        let end = rest.find(|c: char| !is_name(c)).unwrap_or(rest.len());
+        let end = rest.find(|c: char| !is_name_char(c)).unwrap_or(rest.len());
         if end == 0 {
             return Err(self.syntax_error("a name was expected"));
         }
-        self.at += end;
+        self.position += end;
         Ok(rest[..end].to_owned())
     }
-    fn quoted(&mut self) -> Result<String, FilterError> {
+    fn parse_quoted(&mut self) -> Result<String, FilterError> {
         let rest = self.rest();
         let Some(quote @ ('"' | '`')) = rest.chars().next() else {
             return Err(self.syntax_error("a quoted string was expected"));
@@ -227,7 +227,7 @@ impl<'a> Parser<'a> {
                 }
                 '\\' if quote == '"' => escaped = true,
                 _ if c == quote => {
-                    self.at += index + c.len_utf8();
+                    self.position += index + c.len_utf8();
                     return Ok(text);
                 }
                 _ => text.push(c),
@@ -235,34 +235,34 @@ impl<'a> Parser<'a> {
         }
         Err(self.syntax_error("the quote is not closed"))
     }
-    fn value(&mut self) -> Result<String, FilterError> {
+    fn parse_value(&mut self) -> Result<String, FilterError> {
         self.skip_whitespace();
         let rest = self.rest();
         if rest.starts_with(['"', '`']) {
-            return self.quoted();
+            return self.parse_quoted();
         }
-        let end = rest.find(|c: char| !(is_name(c) || matches!(c, '-' | '.' | '+'))).unwrap_or(rest.len());
+        let end = rest.find(|c: char| !(is_name_char(c) || matches!(c, '-' | '.' | '+'))).unwrap_or(rest.len());
         if end == 0 {
             return Err(self.syntax_error("a value was expected"));
         }
-        self.at += end;
+        self.position += end;
         Ok(rest[..end].to_owned())
     }
-    fn regex(&mut self) -> Result<regex::Regex, FilterError> {
+    fn parse_regex(&mut self) -> Result<regex::Regex, FilterError> {
         self.skip_whitespace();
-        self.patterns += 1;
-        if self.patterns > MAX_PATTERNS {
+        self.pattern_count += 1;
+        if self.pattern_count > MAX_PATTERNS {
             return Err(self.syntax_error(format!("more than {MAX_PATTERNS} regular expressions")));
         }
-        let start = self.at;
-        let pattern = self.value()?;
-        RegexBuilder::new(&pattern).size_limit(MAX_REGEX).build().map_err(|error| FilterError::Syntax {
-            at: start,
+        let start = self.position;
+        let pattern = self.parse_value()?;
+        RegexBuilder::new(&pattern).size_limit(MAX_REGEX_BYTES).build().map_err(|error| FilterError::Syntax {
+            offset: start,
             reason: format!("invalid regular expression {pattern:?}: {}", error.to_string().replace('\n', " ")),
         })
     }
 }
 
-fn is_name(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }

@@ -9,26 +9,26 @@ use nomadd_model::Time;
 use crate::config::Timing;
 use crate::core::{Action, Core, ExchangeReason, Now};
 use crate::identity::Identity;
-use crate::seal::{self, DATAGRAM};
+use crate::seal::{self, DATAGRAM_AAD};
 use crate::wire::{Request, Response, decode, encode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn time_at(seconds: u32) -> Now {
-    Now { at: SECOND * seconds, wall: Time(1_700_000_000_000_000_000 + i64::from(seconds) * 1_000_000_000) }
+    Now { monotonic: SECOND * seconds, wall: Time(1_700_000_000_000_000_000 + i64::from(seconds) * 1_000_000_000) }
 }
 
-fn member(number: u8) -> Core {
+fn new_member(number: u8) -> Core {
     let address = SocketAddr::from(([10, 0, 0, number], 4648));
     let identity = Identity { name: format!("s{number}.global").into(), address, generation: 7 };
     let tags = BTreeMap::from([("role".into(), "nomad".into())]);
-    Core::new(identity, tags, Timing { members: 100, ..Timing::default() }, number.into(), time_at(0))
+    Core::new(identity, tags, Timing { max_members: 100, ..Timing::default() }, number.into(), time_at(0))
 }
 
 /// Two members that know each other.
 fn joined_pair() -> (Core, Core) {
-    let (mut first, mut second) = (member(1), member(2));
-    let response = first.handle_request(time_at(0), second.join());
+    let (mut first, mut second) = (new_member(1), new_member(2));
+    let response = first.handle_request(time_at(0), second.join_request());
     second.handle_response(time_at(0), ExchangeReason::Join, response);
     (first, second)
 }
@@ -36,14 +36,14 @@ fn joined_pair() -> (Core, Core) {
 /// Feeds a datagram to a member without a keyring and returns whether it was accepted. Asserts that the member limit
 /// holds.
 pub fn check_packet(datagram: &[u8]) -> bool {
-    let Ok(packet) = seal::open(None, DATAGRAM, datagram) else { return false };
+    let Ok(packet) = seal::open(None, DATAGRAM_AAD, datagram) else { return false };
     let (mut member, _) = joined_pair();
     let before = member.dropped();
-    member.packet(time_at(1), &packet);
+    member.handle_packet(time_at(1), &packet);
     let after = member.dropped();
     for seconds in 2..6 {
         member.tick(time_at(seconds));
-        drop(member.actions());
+        drop(member.take_actions());
     }
     assert!(member.table().len() <= 100, "a packet must not raise the member count above the limit");
     before == after
@@ -69,13 +69,14 @@ pub fn check_message(message: &[u8]) -> bool {
 /// Real datagrams and TCP messages, as seeds for a fuzz corpus.
 pub fn sample_messages() -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let (mut first, mut second) = joined_pair();
-    let mut messages = vec![encode(&second.join()), encode(&first.handle_request(time_at(0), second.join()))];
+    let mut messages =
+        vec![encode(&second.join_request()), encode(&first.handle_request(time_at(0), second.join_request()))];
     let mut packets = Vec::new();
     for seconds in 1..20 {
         second.tick(time_at(seconds));
-        for action in second.actions() {
+        for action in second.take_actions() {
             match action {
-                Action::Send { packet, .. } => packets.extend(seal::seal(None, DATAGRAM, &packet)),
+                Action::Send { packet, .. } => packets.extend(seal::seal(None, DATAGRAM_AAD, &packet)),
                 Action::Exchange { request, .. } => messages.push(encode(&request)),
                 Action::PersistGeneration { .. } | Action::Warn(_) => {}
             }

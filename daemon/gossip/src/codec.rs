@@ -60,22 +60,22 @@ impl foca::Codec<Identity> for Codec {
         }
         buf.put_u16(header.src_incarnation);
         match &header.message {
-            Message::Ping(number) => put_numbered(PING, *number, &mut buf),
-            Message::Ack(number) => put_numbered(ACK, *number, &mut buf),
+            Message::Ping(number) => put_probe(PING, *number, &mut buf),
+            Message::Ack(number) => put_probe(ACK, *number, &mut buf),
             Message::PingReq { target, probe_number } => {
-                put_numbered(PING_REQ, *probe_number, &mut buf);
+                put_probe(PING_REQ, *probe_number, &mut buf);
                 return put_identity(target, &mut buf);
             }
             Message::IndirectPing { origin, probe_number } => {
-                put_numbered(INDIRECT_PING, *probe_number, &mut buf);
+                put_probe(INDIRECT_PING, *probe_number, &mut buf);
                 return put_identity(origin, &mut buf);
             }
             Message::IndirectAck { target, probe_number } => {
-                put_numbered(INDIRECT_ACK, *probe_number, &mut buf);
+                put_probe(INDIRECT_ACK, *probe_number, &mut buf);
                 return put_identity(target, &mut buf);
             }
             Message::ForwardedAck { origin, probe_number } => {
-                put_numbered(FORWARDED_ACK, *probe_number, &mut buf);
+                put_probe(FORWARDED_ACK, *probe_number, &mut buf);
                 return put_identity(origin, &mut buf);
             }
             Message::Announce => buf.put_u8(ANNOUNCE),
@@ -147,7 +147,7 @@ impl foca::Codec<Identity> for Codec {
     }
 }
 
-fn put_numbered(kind: u8, number: u8, buf: &mut impl BufMut) {
+fn put_probe(kind: u8, number: u8, buf: &mut impl BufMut) {
     buf.put_u8(kind);
     buf.put_u8(number);
 }
@@ -213,7 +213,7 @@ mod tests {
     use foca::Codec as _;
 
     use super::*;
-    use crate::kept::{headers, identity};
+    use crate::compat::{headers, identity};
 
     #[test]
     fn every_message_round_trips() {
@@ -222,8 +222,8 @@ mod tests {
             let mut bytes = Vec::new();
             codec.encode_header(&header, &mut bytes).unwrap();
             assert_eq!(codec.decode_header(&bytes[..]).unwrap(), header);
-            for cut in 0..bytes.len() {
-                assert_eq!(codec.decode_header(&bytes[..cut]), Err(CodecError::Malformed), "cut at {cut}");
+            for length in 0..bytes.len() {
+                assert_eq!(codec.decode_header(&bytes[..length]), Err(CodecError::Malformed), "cut at {length}");
             }
         }
         assert_eq!(codec.incarnation(), 9);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_buffer_is_left_clean() {
+    fn writes_nothing_to_a_full_buffer() {
         let member = Member::alive(identity("a.global", "10.0.0.1:4648"));
         let mut bytes = Vec::new();
         assert_eq!(Codec::default().encode_member(&member, (&mut bytes).limit(10)), Err(CodecError::Full));

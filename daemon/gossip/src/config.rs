@@ -36,77 +36,77 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Timing {
     /// The interval between probes; each probes one member.
-    pub probe: Duration,
+    pub probe_interval: Duration,
     /// How long to wait for a direct probe before asking for indirect ones.
-    pub round_trip: Duration,
+    pub probe_timeout: Duration,
     /// The number of indirect probes.
-    pub indirect: usize,
+    pub indirect_probes: usize,
     /// How long a suspect has to refute, in pools of up to 50 members. It grows logarithmically beyond that.
-    pub suspicion: Duration,
+    pub base_suspicion_timeout: Duration,
     /// The interval between gossip rounds.
-    pub gossip: Duration,
+    pub gossip_interval: Duration,
     /// The interval between member list comparisons with a random member.
-    pub sync: Duration,
+    pub sync_interval: Duration,
     /// The interval between attempts to reconnect to a failed member.
-    pub reconnect: Duration,
+    pub reconnect_interval: Duration,
     /// How long members that failed or left stay listed.
-    pub reap: Duration,
+    pub reap_timeout: Duration,
     /// The timeout of each phase of a graceful leave.
-    pub leave: Duration,
+    pub leave_timeout: Duration,
     /// The timeout of one TCP exchange.
-    pub exchange: Duration,
+    pub exchange_timeout: Duration,
     /// The maximum number of members. Without a keyring, any sender could forge members.
-    pub members: usize,
+    pub max_members: usize,
 }
 
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            probe: Duration::from_millis(700),
-            round_trip: Duration::from_millis(250),
-            indirect: 3,
-            suspicion: Duration::from_millis(2200),
-            gossip: Duration::from_millis(200),
-            sync: Duration::from_secs(30),
-            reconnect: Duration::from_secs(3),
-            reap: Duration::from_secs(24 * 3600),
-            leave: Duration::from_secs(1),
-            exchange: Duration::from_secs(5),
-            members: 1000,
+            probe_interval: Duration::from_millis(700),
+            probe_timeout: Duration::from_millis(250),
+            indirect_probes: 3,
+            base_suspicion_timeout: Duration::from_millis(2200),
+            gossip_interval: Duration::from_millis(200),
+            sync_interval: Duration::from_secs(30),
+            reconnect_interval: Duration::from_secs(3),
+            reap_timeout: Duration::from_secs(24 * 3600),
+            leave_timeout: Duration::from_secs(1),
+            exchange_timeout: Duration::from_secs(5),
+            max_members: 1000,
         }
     }
 }
 
 impl Timing {
     /// For the host pool, which every agent joins. It may have thousands of members, so the load on each must stay low.
-    pub fn hosts() -> Self {
+    pub fn for_host_pool() -> Self {
         Self {
-            probe: Duration::from_millis(1500),
-            round_trip: Duration::from_millis(500),
-            suspicion: Duration::from_secs(4),
-            gossip: Duration::from_millis(500),
-            sync: Duration::from_secs(60),
-            reconnect: Duration::from_secs(30),
-            members: 10_000,
+            probe_interval: Duration::from_millis(1500),
+            probe_timeout: Duration::from_millis(500),
+            base_suspicion_timeout: Duration::from_secs(4),
+            gossip_interval: Duration::from_millis(500),
+            sync_interval: Duration::from_secs(60),
+            reconnect_interval: Duration::from_secs(30),
+            max_members: 10_000,
             ..Self::default()
         }
     }
 
     /// The largest message over TCP, in bytes. It has to hold the whole member list.
-    pub(crate) fn max_message(&self) -> usize {
-        self.members.saturating_mul(400).max(2 * 1024 * 1024)
+    pub(crate) fn max_message_bytes(&self) -> usize {
+        self.max_members.saturating_mul(400).max(2 * 1024 * 1024)
     }
 
     /// Timing for tests on one host: five to ten times faster.
-    pub fn quick() -> Self {
+    pub fn for_tests() -> Self {
         Self {
-            probe: Duration::from_millis(150),
-            round_trip: Duration::from_millis(50),
-            suspicion: Duration::from_millis(450),
-            gossip: Duration::from_millis(40),
-            sync: Duration::from_secs(2),
-            reconnect: Duration::from_secs(1),
-            leave: Duration::from_millis(300),
+            probe_interval: Duration::from_millis(150),
+            probe_timeout: Duration::from_millis(50),
+            base_suspicion_timeout: Duration::from_millis(450),
+            gossip_interval: Duration::from_millis(40),
+            sync_interval: Duration::from_secs(2),
+            reconnect_interval: Duration::from_secs(1),
+            leave_timeout: Duration::from_millis(300),
             ..Self::default()
         }
     }
@@ -114,13 +114,13 @@ impl Timing {
     /// The suspicion timeout in a pool of `members`.
     pub(crate) fn suspicion_timeout(&self, members: usize) -> Duration {
         let members = members.max(50) as f64;
-        self.suspicion.mul_f64(members.log10() / 50_f64.log10())
+        self.base_suspicion_timeout.mul_f64(members.log10() / 50_f64.log10())
     }
 
     /// How many times a broadcast is retransmitted in a pool of `members`.
     pub(crate) fn transmissions(&self, members: usize) -> u8 {
         // Ten at 50 members, 18 at 5,000: enough that one lost packet in ten does not matter.
-        let wanted = (members.max(3) as f64 + 1.0).log10() * 4.0 + 3.0;
-        wanted.clamp(6.0, 40.0) as u8
+        let count = (members.max(3) as f64 + 1.0).log10() * 4.0 + 3.0;
+        count.clamp(6.0, 40.0) as u8
     }
 }

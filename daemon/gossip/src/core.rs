@@ -27,9 +27,9 @@ use rand::rngs::SmallRng;
 use self::broadcast::Inbox;
 pub use self::exchange::{ExchangeOutcome, ExchangeReason};
 pub use self::lifecycle::check_tags;
-use self::replay::{Replay, ReplayError};
+use self::replay::{ReplayError, ReplayFilter};
 use self::table::{Record, Table};
-use self::timers::{Due, Timers};
+use self::timers::{TimerKind, Timers};
 use crate::codec::Codec;
 use crate::config::Timing;
 use crate::identity::Identity;
@@ -38,10 +38,10 @@ use crate::seal;
 use crate::wire::{NameConflict, Request, Version, decode, encode};
 
 /// The maximum datagram size, small enough to avoid fragmentation.
-pub const MAX_PACKET: usize = 1400;
+pub const MAX_PACKET_BYTES: usize = 1400;
 /// The size of the packet kind and sequence number that precede foca's bytes.
-pub const ENVELOPE: usize = 9;
-const FOCA: u8 = 1;
+pub const ENVELOPE_BYTES: usize = 9;
+const FOCA_PACKET: u8 = 1;
 const NAME_CONFLICT: u8 = 2;
 const ECHO_REQUEST: u8 = 3;
 const ECHO_REPLY: u8 = 4;
@@ -50,7 +50,7 @@ const ECHO_REPLY: u8 = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// Monotonic time since an arbitrary origin.
-    pub at: Duration,
+    pub monotonic: Duration,
     /// The wall clock, which may jump; see `Core::monotonic_wall_time`.
     pub wall: Time,
 }
@@ -61,7 +61,7 @@ pub enum Action {
     /// Encrypt and send a datagram.
     Send { to: SocketAddr, packet: Vec<u8> },
     /// Send a request over TCP and pass the response to `handle_response`.
-    Exchange { to: SocketAddr, why: ExchangeReason, request: Request },
+    Exchange { to: SocketAddr, reason: ExchangeReason, request: Request },
     /// Persist the generation, so that the next start uses a higher one.
     PersistGeneration { generation: u64 },
     /// Log a warning.
@@ -73,12 +73,12 @@ pub enum Action {
 struct Effects {
     sends: Vec<(SocketAddr, Vec<u8>)>,
     timers: Vec<(foca::Timer<Identity>, Duration)>,
-    notices: Vec<OwnedNotification<Identity>>,
+    notifications: Vec<OwnedNotification<Identity>>,
 }
 
 impl foca::Runtime<Identity> for Effects {
     fn notify(&mut self, notification: foca::Notification<'_, Identity>) {
-        self.notices.push(notification.to_owned());
+        self.notifications.push(notification.to_owned());
     }
     fn send_to(&mut self, to: Identity, data: &[u8]) {
         self.sends.push((to.address, data.to_vec()));
@@ -90,7 +90,7 @@ impl foca::Runtime<Identity> for Effects {
 
 /// This member's progress in leaving the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum LeaveState {
     Running,
     Leaving,
     Left,
@@ -105,20 +105,20 @@ pub struct Core {
     /// Tags that arrived before foca reported their member.
     early_tags: BTreeMap<Text, (Version, BTreeMap<Text, Text>)>,
     identity: Identity,
-    stage: Stage,
+    leave_state: LeaveState,
     table: Table,
     timers: Timers,
     /// The down member at each address, and when foca should forget it. With one entry per address, forged packets
     /// cannot make this larger than foca's own list.
     down_members: BTreeMap<SocketAddr, (Duration, Identity)>,
-    replay: Replay,
+    replay: ReplayFilter,
     timing: Timing,
-    /// The wall time at which `Now::at` was zero, by the clock as it was at startup.
+    /// The wall time at which `Now::monotonic` was zero, by the clock as it was at startup.
     wall_clock_origin: Time,
     rng: SmallRng,
     /// The sequence number of the last packet sent.
     sequence: u64,
-    actions: Vec<Action>,
+    take_actions: Vec<Action>,
     dropped: Dropped,
     suspicions: u64,
     conflict: Option<String>,
@@ -132,7 +132,7 @@ impl Core {
     /// Creates a member that knows no others. `seed` determines its random choices.
     pub fn new(identity: Identity, tags: BTreeMap<Text, Text>, timing: Timing, seed: u64, now: Now) -> Self {
         let codec = Codec::default();
-        let inbox = Inbox::new(timing.members);
+        let inbox = Inbox::new(timing.max_members);
         let foca_config = foca_config(&timing, 1);
         let foca = Foca::with_custom_broadcast(
             identity.clone(),
@@ -147,15 +147,15 @@ impl Core {
             codec,
             inbox,
             early_tags: BTreeMap::new(),
-            stage: Stage::Running,
+            leave_state: LeaveState::Running,
             table: Table::default(),
             timers: Timers::default(),
             down_members: BTreeMap::new(),
-            replay: Replay::new(timing.members.saturating_mul(2)),
-            wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.at))),
+            replay: ReplayFilter::new(timing.max_members.saturating_mul(2)),
+            wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.monotonic))),
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             sequence: 0,
-            actions: Vec::new(),
+            take_actions: Vec::new(),
             dropped: Dropped::default(),
             suspicions: 0,
             conflict: None,
@@ -165,12 +165,21 @@ impl Core {
             timing,
         };
         let version = (identity.generation, 0);
-        core.table.put(Record { identity, status: Status::Alive, since: now.wall, version, tags, forced: None });
-        for (due, timing) in [(Due::Sync, core.timing.sync), (Due::Reconnect, core.timing.reconnect)] {
-            let after = core.jittered(timing);
-            core.timers.push(now.at + after, due);
+        core.table.insert(Record {
+            identity,
+            status: Status::Alive,
+            since: now.wall,
+            version,
+            tags,
+            force_leave: None,
+        });
+        for (timer_kind, timing) in
+            [(TimerKind::Sync, core.timing.sync_interval), (TimerKind::Reconnect, core.timing.reconnect_interval)]
+        {
+            let delay = core.jittered(timing);
+            core.timers.push(now.monotonic + delay, timer_kind);
         }
-        core.timers.push(now.at + HOUSEKEEPING_INTERVAL, Due::Housekeeping);
+        core.timers.push(now.monotonic + HOUSEKEEPING_INTERVAL, TimerKind::Housekeeping);
         core
     }
 
@@ -195,45 +204,47 @@ impl Core {
         self.conflict.as_deref()
     }
     /// Takes the pending actions.
-    pub fn actions(&mut self) -> Vec<Action> {
-        std::mem::take(&mut self.actions)
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.take_actions)
     }
     /// When `tick` is to be called next.
-    pub fn next(&self) -> Option<Duration> {
-        self.timers.next().filter(|_| self.stage != Stage::Left)
+    pub fn next_deadline(&self) -> Option<Duration> {
+        self.timers.next_deadline().filter(|_| self.leave_state != LeaveState::Left)
     }
 
     /// Fires the timers that are due at `now`.
     pub fn tick(&mut self, now: Now) {
-        if self.stage == Stage::Left {
+        if self.leave_state == LeaveState::Left {
             return;
         }
-        if let Some(lag) = self.timers.next().and_then(|due| now.at.checked_sub(due))
-            && lag > self.timing.probe * 2
+        if let Some(lag) = self.timers.next_deadline().and_then(|timer_kind| now.monotonic.checked_sub(timer_kind))
+            && lag > self.timing.probe_interval * 2
         {
             self.timers.postpone_suspicions(lag);
         }
-        while let Some(due) = self.timers.pop(now.at) {
-            match due {
-                Due::Foca(timer) => {
+        while let Some(timer_kind) = self.timers.pop_expired(now.monotonic) {
+            match timer_kind {
+                TimerKind::Foca(timer) => {
                     // foca reports a probe that was interrupted by a stall as an error, which is ignored.
                     self.foca_step(now, |foca, effects| foca.handle_timer(timer, effects));
                 }
-                Due::Sync => self.begin_sync(now),
-                Due::Reconnect => self.begin_reconnect(now),
-                Due::Housekeeping => self.run_housekeeping(now),
+                TimerKind::Sync => self.start_sync(now),
+                TimerKind::Reconnect => self.start_reconnect(now),
+                TimerKind::Housekeeping => self.run_housekeeping(now),
             }
         }
     }
 
     /// Handles a decrypted datagram. Invalid packets are counted and dropped.
-    pub fn packet(&mut self, now: Now, packet: &[u8]) {
-        if self.stage == Stage::Left {
+    pub fn handle_packet(&mut self, now: Now, packet: &[u8]) {
+        if self.leave_state == LeaveState::Left {
             return;
         }
-        match packet.split_first_chunk::<ENVELOPE>() {
-            _ if packet.len() > MAX_PACKET - seal::OVERHEAD => self.dropped.oversized += 1,
-            Some(([FOCA, sequence @ ..], data)) => self.handle_foca_packet(now, u64::from_be_bytes(*sequence), data),
+        match packet.split_first_chunk::<ENVELOPE_BYTES>() {
+            _ if packet.len() > MAX_PACKET_BYTES - seal::OVERHEAD => self.dropped.oversized += 1,
+            Some(([FOCA_PACKET, sequence @ ..], data)) => {
+                self.handle_foca_packet(now, u64::from_be_bytes(*sequence), data)
+            }
             Some(([NAME_CONFLICT, ..], data)) => self.on_name_conflict(now, data),
             Some(([kind @ (ECHO_REQUEST | ECHO_REPLY), ..], data)) => self.handle_echo_packet(*kind, data),
             _ => self.dropped.malformed += 1,
@@ -308,25 +319,27 @@ impl Core {
     }
 
     fn apply_effects(&mut self, now: Now, effects: Effects) {
-        let Effects { sends, timers, notices } = effects;
+        let Effects { sends, timers, notifications } = effects;
         for (to, data) in sends {
-            self.send(to, FOCA, &data);
+            self.send(to, FOCA_PACKET, &data);
         }
-        for (timer, after) in timers {
-            let at = now.at + after;
+        for (timer, delay) in timers {
+            let deadline = now.monotonic + delay;
             match timer {
-                foca::Timer::RemoveDown(identity) => drop(self.down_members.insert(identity.address, (at, identity))),
+                foca::Timer::RemoveDown(identity) => {
+                    drop(self.down_members.insert(identity.address, (deadline, identity)))
+                }
                 timer => {
                     if let foca::Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
                         self.suspicions += 1;
                         self.confirm_suspicion(member_id.clone(), *incarnation);
                     }
-                    self.timers.push(at, Due::Foca(timer));
+                    self.timers.push(deadline, TimerKind::Foca(timer));
                 }
             }
         }
-        for notice in notices {
-            self.on_notification(now, notice);
+        for notification in notifications {
+            self.on_notification(now, notification);
         }
         for announcement in self.inbox.take() {
             self.on_announcement(now, announcement);
@@ -336,28 +349,28 @@ impl Core {
 
     fn send(&mut self, to: SocketAddr, kind: u8, data: &[u8]) {
         self.sequence += 1;
-        let mut packet = Vec::with_capacity(ENVELOPE + data.len());
+        let mut packet = Vec::with_capacity(ENVELOPE_BYTES + data.len());
         packet.push(kind);
         packet.extend_from_slice(&self.sequence.to_be_bytes());
         packet.extend_from_slice(data);
-        self.actions.push(Action::Send { to, packet });
+        self.take_actions.push(Action::Send { to, packet });
     }
 
     /// The wall time used for expiry. It advances monotonically from startup and ignores later clock changes.
     fn monotonic_wall_time(&self, now: Now) -> Time {
-        Time(self.wall_clock_origin.0.saturating_add(nanos(now.at)))
+        Time(self.wall_clock_origin.0.saturating_add(nanos(now.monotonic)))
     }
 
     /// Whether foca has reached the limit of members (including down ones) or of pending broadcasts.
     fn is_full(&self) -> bool {
-        let max = self.timing.members;
+        let max = self.timing.max_members;
         self.foca.iter_membership_state().len() >= max || self.foca.custom_broadcast_backlog() >= max
     }
 
     /// Whether foca already knows this address or has capacity for another member.
     fn has_capacity_for(&self, address: SocketAddr) -> bool {
-        let mut known = self.foca.iter_membership_state();
-        known.len() < self.timing.members || known.any(|member| member.id().address == address)
+        let mut members = self.foca.iter_membership_state();
+        members.len() < self.timing.max_members || members.any(|member| member.id().address == address)
     }
 
     /// The address of a present (alive or leaving) member with the same name, if it differs from this identity's.
@@ -376,12 +389,12 @@ impl Core {
     }
 
     fn send_name_conflict(&mut self, now: Now, sender: &Identity, holder: SocketAddr) {
-        if self.conflict_reported_at.is_some_and(|reported_at| now.at < reported_at + Duration::from_secs(1)) {
+        if self.conflict_reported_at.is_some_and(|reported_at| now.monotonic < reported_at + Duration::from_secs(1)) {
             return;
         }
-        self.conflict_reported_at = Some(now.at);
-        self.note_conflict(&sender.name, holder, sender.address);
-        let conflict = NameConflict { name: sender.name.clone(), holder, own: sender.address };
+        self.conflict_reported_at = Some(now.monotonic);
+        self.record_conflict(&sender.name, holder, sender.address);
+        let conflict = NameConflict { name: sender.name.clone(), holder, claimant: sender.address };
         if let Some(bytes) = encode(&conflict) {
             self.send(sender.address, NAME_CONFLICT, &bytes);
         }
@@ -389,10 +402,15 @@ impl Core {
 
     fn on_name_conflict(&mut self, now: Now, data: &[u8]) {
         match decode::<NameConflict>(data) {
-            Some(NameConflict { name, holder, own }) if name == self.identity.name && own == self.identity.address => {
-                if self.conflict_reported_at.is_none_or(|reported_at| now.at >= reported_at + Duration::from_secs(1)) {
-                    self.conflict_reported_at = Some(now.at);
-                    self.note_conflict(&name, holder, own);
+            Some(NameConflict { name, holder, claimant: rejected_address })
+                if name == self.identity.name && rejected_address == self.identity.address =>
+            {
+                if self
+                    .conflict_reported_at
+                    .is_none_or(|reported_at| now.monotonic >= reported_at + Duration::from_secs(1))
+                {
+                    self.conflict_reported_at = Some(now.monotonic);
+                    self.record_conflict(&name, holder, rejected_address);
                 }
             }
             Some(_) => self.dropped.stale += 1,
@@ -400,15 +418,15 @@ impl Core {
         }
     }
 
-    fn note_conflict(&mut self, name: &str, holder: SocketAddr, newcomer: SocketAddr) {
+    fn record_conflict(&mut self, name: &str, holder: SocketAddr, newcomer: SocketAddr) {
         let warning = format!(
             "two agents have the name {name}: {holder}, which keeps it, and {newcomer}, which is rejected as a \
              member; change `name` of one of the two"
         );
         if self.conflict.as_ref() != Some(&warning) {
             // A member list full of conflicts must not flood the log.
-            if self.actions.iter().filter(|action| matches!(action, Action::Warn(_))).count() < 3 {
-                self.actions.push(Action::Warn(warning.clone()));
+            if self.take_actions.iter().filter(|action| matches!(action, Action::Warn(_))).count() < 3 {
+                self.take_actions.push(Action::Warn(warning.clone()));
             }
             self.conflict = Some(warning);
         }
@@ -430,24 +448,27 @@ impl Core {
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 
-fn nanos(span: Duration) -> i64 {
-    i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
+fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
 fn foca_config(timing: &Timing, members: usize) -> foca::Config {
     let non_zero = |count: usize| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
     foca::Config {
-        probe_period: timing.probe,
-        probe_rtt: timing.round_trip,
-        num_indirect_probes: non_zero(timing.indirect),
+        probe_period: timing.probe_interval,
+        probe_rtt: timing.probe_timeout,
+        num_indirect_probes: non_zero(timing.indirect_probes),
         max_transmissions: NonZeroU8::new(timing.transmissions(members)).unwrap_or(NonZeroU8::MIN),
         suspect_to_down_after: timing.suspicion_timeout(members),
-        remove_down_after: Some(timing.reap),
-        max_packet_size: non_zero(MAX_PACKET - seal::OVERHEAD - ENVELOPE),
+        remove_down_after: Some(timing.reap_timeout),
+        max_packet_size: non_zero(MAX_PACKET_BYTES - seal::OVERHEAD - ENVELOPE_BYTES),
         notify_down_members: true,
         // The member list exchange over TCP replaces both.
         periodic_announce: None,
         periodic_announce_to_down_members: None,
-        periodic_gossip: Some(PeriodicParams { frequency: timing.gossip, num_members: non_zero(timing.indirect) }),
+        periodic_gossip: Some(PeriodicParams {
+            frequency: timing.gossip_interval,
+            num_members: non_zero(timing.indirect_probes),
+        }),
     }
 }

@@ -14,7 +14,7 @@ pub enum KeyError {
     NotBase64,
     /// The key's length is not an AES key size.
     #[error("the gossip key (`encrypt`) has {0} bytes: it must have 16, 24 or 32")]
-    Length(usize),
+    InvalidLength(usize),
     /// The system's random number generator failed.
     #[error("the system's random number generator failed")]
     Randomness,
@@ -40,19 +40,19 @@ pub enum KeyringError {
     },
     /// The file is not a JSON list of keys.
     #[error("keyring file {} is not a JSON list of base64 keys", .0.display())]
-    Content(PathBuf),
+    Malformed(PathBuf),
     /// Gossip is not encrypted.
     #[error("gossip is not encrypted here: set `encrypt` in the agent's server block")]
     NoKeyring,
     /// The primary key cannot be removed.
     #[error("removing the primary key is not allowed: use another key first")]
-    Primary,
+    RemovingPrimary,
     /// The key is not in the ring.
     #[error("the requested key is not in the keyring: install it first")]
-    Unknown,
+    UnknownKey,
     /// Switching to the key could isolate a member.
     #[error("{member} might be cut off, so nothing was changed: {reason}")]
-    CutOff {
+    WouldIsolateMember {
         /// The member's name.
         member: Text,
         /// The problem on that member, and the remedy.
@@ -71,7 +71,7 @@ pub enum KeyringError {
 pub enum StartError {
     /// The name is invalid.
     #[error("the gossip name {0:?} is invalid: it must have 1 to 128 bytes and no control characters")]
-    Name(Text),
+    InvalidName(Text),
     /// The port cannot be bound.
     #[error("gossip cannot listen on {address} ({protocol}): see `ports.serf` and `addresses.serf`")]
     Bind {
@@ -85,7 +85,7 @@ pub enum StartError {
     },
     /// The advertised address is unspecified or multicast.
     #[error("the advertised gossip address {0} cannot be dialled: set `advertise.serf`")]
-    Advertise(SocketAddr),
+    InvalidAdvertise(SocketAddr),
     /// Tags are too large.
     #[error(transparent)]
     Tags(#[from] TagsError),
@@ -137,7 +137,7 @@ pub enum JoinError {
     },
     /// Another member already has this name.
     #[error(
-        "the name {name} is taken: the member at {holder} has it, and this agent at {own} may not join under it; change `name` of one of the two"
+        "the name {name} is taken: the member at {holder} has it, and this agent at {local_address} may not join under it; change `name` of one of the two"
     )]
     Conflict {
         /// The name.
@@ -145,7 +145,7 @@ pub enum JoinError {
         /// The address of the member that keeps the name.
         holder: SocketAddr,
         /// This agent's address.
-        own: SocketAddr,
+        local_address: SocketAddr,
     },
     /// The keys differ.
     #[error(
@@ -153,31 +153,31 @@ pub enum JoinError {
          stop this agent, set `encrypt` to the key that the others use, remove `server/serf.keyring` from its \
          data_dir, and start it again"
     )]
-    OtherKey {
+    KeyMismatch {
         /// The peer's address.
         address: SocketAddr,
     },
     /// The peer uses encryption and this agent does not.
     #[error("{address} requires encrypted gossip and this agent has no key: set `encrypt`")]
-    KeyWanted {
+    EncryptionRequired {
         /// The peer's address.
         address: SocketAddr,
     },
     /// This agent uses encryption and the peer does not.
     #[error("{address} has no gossip key and this agent has one: set `encrypt` there, or remove it here")]
-    NoKeyThere {
+    PeerUnencrypted {
         /// The peer's address.
         address: SocketAddr,
     },
     /// The peer uses another protocol.
     #[error("{address} does not use this gossip protocol: is it the port of `ports.serf`?")]
-    Foreign {
+    ProtocolMismatch {
         /// The peer's address.
         address: SocketAddr,
     },
     /// The peer rejected the join.
     #[error("{address} refused: {reason}")]
-    Refused {
+    Rejected {
         /// The peer's address.
         address: SocketAddr,
         /// The peer's reason.
@@ -193,7 +193,7 @@ pub enum JoinError {
 pub enum ForceLeaveError {
     /// No member has this name.
     #[error("no member has the name {0}")]
-    Unknown(Text),
+    UnknownMember(Text),
     /// The agent is stopping.
     #[error("the agent is stopping")]
     Stopped,

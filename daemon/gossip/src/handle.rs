@@ -49,7 +49,7 @@ const ECHO_WAIT: Duration = Duration::from_millis(150);
 const KEY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The member list that the event loop last published.
-struct View {
+struct MemberView {
     members: Vec<Member>,
     counts: BTreeMap<Status, usize>,
     /// This member's index in `members`.
@@ -66,7 +66,7 @@ struct PoolState {
     runtime: Runtime,
     tasks: Tasks,
     commands: mpsc::Sender<LoopCommand>,
-    view: ArcSwap<View>,
+    view: ArcSwap<MemberView>,
     changes: watch::Sender<u64>,
     /// Held while a received message is decoded and merged. This bounds memory: a decoded list is many times its wire
     /// size.
@@ -77,8 +77,8 @@ struct PoolState {
     introduction: ArcSwap<Vec<u8>>,
     counters: Counters,
     /// When a key mismatch was last logged.
-    key_warning: Mutex<Option<Instant>>,
-    counts: Mutex<(Dropped, u64, Option<String>)>,
+    last_key_warning: Mutex<Option<Instant>>,
+    core_stats: Mutex<(Dropped, u64, Option<String>)>,
 }
 
 impl PoolState {
@@ -97,7 +97,7 @@ impl PoolState {
     /// pool logs nothing: servers distribute its keys, so a mismatch there resolves itself.
     fn warn_key_mismatch(&self, message: std::fmt::Arguments<'_>) {
         let is_host_pool = !self.introduction.load().is_empty();
-        let mut last = self.key_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_key_warning.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_host_pool && last.is_none_or(|last| last.elapsed() >= KEY_WARNING_INTERVAL) {
             *last = Some(Instant::now());
             tracing::warn!("{message}");
@@ -135,29 +135,30 @@ impl Gossip {
             advertise.set_port(sockets.port());
         }
         if advertise.ip().is_unspecified() || advertise.ip().is_multicast() {
-            return Err(StartError::Advertise(advertise));
+            return Err(StartError::InvalidAdvertise(advertise));
         }
-        let wall = u64::try_from(runtime.clock.now().0 / 1_000_000).unwrap_or_default();
+        let wall_ms = u64::try_from(runtime.clock.now().0 / 1_000_000).unwrap_or_default();
         let (generation, peers) = match directory.clone() {
-            None => (wall, Vec::new()),
+            None => (wall_ms, Vec::new()),
             Some(directory) => {
                 let directory_error = |source| StartError::Directory { directory: directory.clone(), source };
                 let path = directory.clone();
-                let read = move || Ok((persist::next_generation(&path, wall)?, persist::peers(&path)));
+                let load_state = move || Ok((persist::next_generation(&path, wall_ms)?, persist::load_peers(&path)));
                 let result: std::io::Result<_> =
-                    runtime.pool.run(read).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+                    runtime.pool.run(load_state).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
                 result.map_err(directory_error)?
             }
         };
         let identity = Identity { name: name.clone(), address: advertise, generation };
         if !identity.is_valid() {
-            return Err(StartError::Name(name));
+            return Err(StartError::InvalidName(name));
         }
         let started_at = Instant::now();
-        let now = Now { at: Duration::ZERO, wall: runtime.clock.now() };
+        let now = Now { monotonic: Duration::ZERO, wall: runtime.clock.now() };
         let core = Core::new(identity, tags, timing.clone(), runtime.seeds.seed(), now);
         let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
-        let view = View { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
+        let view =
+            MemberView { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
         let shared = Arc::new(PoolState {
             name,
             advertise,
@@ -173,8 +174,8 @@ impl Gossip {
             persist_lock: tokio::sync::Mutex::default(),
             introduction: ArcSwap::default(),
             counters: Counters::default(),
-            key_warning: Mutex::default(),
-            counts: Mutex::default(),
+            last_key_warning: Mutex::default(),
+            core_stats: Mutex::default(),
         });
         shared.spawn(
             EventLoop { core, shared: Arc::clone(&shared), socket, commands: command_receiver, started_at }.run(),
@@ -198,8 +199,8 @@ impl Gossip {
     }
 
     /// The members that match a predicate, sorted by name.
-    pub(crate) fn members_where(&self, mut wanted: impl FnMut(&Member) -> bool) -> Vec<Member> {
-        self.0.view.load().members.iter().filter(|member| wanted(member)).cloned().collect()
+    pub(crate) fn members_where(&self, mut predicate: impl FnMut(&Member) -> bool) -> Vec<Member> {
+        self.0.view.load().members.iter().filter(|member| predicate(member)).cloned().collect()
     }
 
     /// The keys, if the pool is encrypted.
@@ -217,7 +218,7 @@ impl Gossip {
         for _ in 0..ECHO_ATTEMPTS {
             self.0.with_core(move |core, _| core.send_echo(address)).await;
             sleep(ECHO_WAIT).await;
-            replied = self.0.with_core(move |core, _| core.has_echo(address)).await == Some(true);
+            replied = self.0.with_core(move |core, _| core.has_echo_reply(address)).await == Some(true);
             if replied {
                 break;
             }
@@ -246,7 +247,7 @@ impl Gossip {
 
     /// A snapshot of the pool's counters.
     pub fn stats(&self) -> Stats {
-        let (dropped, suspicions, conflict) = self.0.counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (dropped, suspicions, conflict) = self.0.core_stats.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let counters = &self.0.counters;
         Stats {
             received: counters.received.load(std::sync::atomic::Ordering::Relaxed),
@@ -264,22 +265,22 @@ impl Gossip {
     }
 
     /// Leaves gracefully: announces the leave, waits for it to spread, and notifies a few members directly. Takes at
-    /// most twice `Timing::leave`. Afterwards this member stops responding and forgets its peers.
+    /// most twice `Timing::leave_timeout`. Afterwards this member stops responding and forgets its peers.
     pub async fn leave(&self) {
         let shared = &self.0;
-        let Some(has_peers) = shared.with_core(|core, now| core.begin_leave(now)).await else { return };
+        let Some(has_peers) = shared.with_core(|core, now| core.start_leave(now)).await else { return };
         if has_peers {
             let announced = async {
                 while shared.with_core(|core, _| core.is_leave_announced()).await == Some(false) {
-                    sleep(shared.timing.gossip).await;
+                    sleep(shared.timing.gossip_interval).await;
                 }
             };
-            let _ = timeout(shared.timing.leave, announced).await;
+            let _ = timeout(shared.timing.leave_timeout, announced).await;
         }
-        let notifications = shared.with_core(|core, now| core.end_leave(now)).await.unwrap_or_default();
+        let notifications = shared.with_core(|core, now| core.finish_leave(now)).await.unwrap_or_default();
         let requests =
             notifications.iter().map(|(member, request)| dial::request_once(shared, member.address, request));
-        let _ = timeout(shared.timing.leave, join_all(requests)).await;
+        let _ = timeout(shared.timing.leave_timeout, join_all(requests)).await;
         if let Some(directory) = shared.directory.clone() {
             let _guard = shared.persist_lock.lock().await;
             let cleared = shared.runtime.pool.run(move || persist::persist_peers(&directory, &[])).await;

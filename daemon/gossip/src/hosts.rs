@@ -21,9 +21,9 @@ use nomadd_model::{Host, Text};
 use nomadd_runtime::{Runtime, TaskKind};
 
 pub use self::locate::{Introduction, locate};
-pub(crate) use self::locate::{LOCATE, answer as answer_locate};
+pub(crate) use self::locate::{LOCATE_MAGIC, respond as respond_to_locate};
 pub use self::messages::{
-    Credentials, Observation, PoolCredentials, Probe, Push, Sighting, WitnessReport, WitnessRequest,
+    Credentials, Observation, PoolCredentials, Probe, ProbeResult, Push, WitnessReport, WitnessRequest,
 };
 pub use self::record::ServerRecord;
 pub use self::traffic::idle_bytes_per_second;
@@ -34,18 +34,18 @@ pub const ADDRESS_ATTRIBUTE: &str = "unique.nomadd.gossip_address";
 /// The tag, in the servers' pool, that holds a server's address in the host pool.
 pub const ADDRESS_TAG: &str = "hosts_addr";
 
-const NAME: &str = "n";
-const REGION: &str = "r";
-const DATACENTER: &str = "d";
-const VERSION: &str = "v";
+const NAME_TAG: &str = "n";
+const REGION_TAG: &str = "r";
+const DATACENTER_TAG: &str = "d";
+const VERSION_TAG: &str = "v";
 /// The node ID of a host that runs a client.
-const NODE: &str = "c";
+const NODE_TAG: &str = "c";
 /// The RPC address of a host that runs a server.
-const RPC: &str = "s";
-const SIGNATURE: &str = "g";
+const RPC_TAG: &str = "s";
+const SIGNATURE_TAG: &str = "g";
 
 /// Names are truncated to this many bytes, since all tags have to fit into one packet.
-const MAX_NAME: usize = 100;
+const MAX_NAME_LENGTH: usize = 100;
 /// The minimum interval between refreshes of the server records.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -68,7 +68,7 @@ pub struct LocalHost {
 
 impl LocalHost {
     /// This agent as a row of the host list.
-    pub fn host(&self, address: String) -> Host {
+    pub fn to_host(&self, address: String) -> Host {
         Host {
             id: self.node_id.clone().or_else(|| self.server_id.clone()).unwrap_or_default(),
             name: self.name.clone(),
@@ -85,17 +85,17 @@ impl LocalHost {
     }
 
     fn tags(&self, record: Option<&ServerRecord>) -> BTreeMap<Text, Text> {
-        let truncate = |text: &str| Text::from(&text[..text.floor_char_boundary(MAX_NAME)]);
+        let truncate = |text: &str| Text::from(&text[..text.floor_char_boundary(MAX_NAME_LENGTH)]);
         let mut tags = BTreeMap::from([
-            (NAME.into(), truncate(&self.name)),
-            (REGION.into(), truncate(&self.region)),
-            (DATACENTER.into(), truncate(&self.datacenter)),
-            (VERSION.into(), truncate(&self.version)),
+            (NAME_TAG.into(), truncate(&self.name)),
+            (REGION_TAG.into(), truncate(&self.region)),
+            (DATACENTER_TAG.into(), truncate(&self.datacenter)),
+            (VERSION_TAG.into(), truncate(&self.version)),
         ]);
-        tags.extend(self.node_id.as_ref().map(|id| (NODE.into(), id.as_str().into())));
+        tags.extend(self.node_id.as_ref().map(|id| (NODE_TAG.into(), id.as_str().into())));
         if let Some(record) = record {
-            tags.insert(RPC.into(), record.rpc.as_str().into());
-            tags.insert(SIGNATURE.into(), record.signature.as_str().into());
+            tags.insert(RPC_TAG.into(), record.rpc.as_str().into());
+            tags.insert(SIGNATURE_TAG.into(), record.signature.as_str().into());
         }
         tags
     }
@@ -145,7 +145,7 @@ struct Inner {
     runtime: Runtime,
     state: Mutex<State>,
     /// Held while credentials are applied, which may restart the pool.
-    applying: tokio::sync::Mutex<()>,
+    apply_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -159,8 +159,8 @@ struct State {
 impl HostPool {
     /// Creates a pool that starts once credentials are applied.
     pub fn new(local: LocalHost, sockets: Sockets, advertise: SocketAddr, timing: Timing, runtime: Runtime) -> Self {
-        let (state, applying) = Default::default();
-        Self(Arc::new(Inner { local, sockets, advertise, timing, runtime, state, applying }))
+        let (state, apply_lock) = Default::default();
+        Self(Arc::new(Inner { local, sockets, advertise, timing, runtime, state, apply_lock }))
     }
 
     /// Where other members reach this one.
@@ -180,7 +180,7 @@ impl HostPool {
 
     /// Starts the pool or changes its keys. Switching encryption on or off restarts it.
     pub async fn apply(&self, mut credentials: PoolCredentials) -> Result<(), PoolError> {
-        let _applying = self.0.applying.lock().await;
+        let _guard = self.0.apply_lock.lock().await;
         let keys = credentials.keys.iter().map(|key| GossipKey::from_base64(&key.0)).collect::<Result<Vec<_>, _>>();
         let keys = keys.map_err(KeyringError::from)?;
         let local_record = credentials.server.as_ref().filter(|record| record.member == *self.0.local.member_name());
@@ -232,13 +232,13 @@ impl HostPool {
 
     /// The addresses of up to `count` other members that are alive.
     pub fn peers(&self, count: usize) -> Vec<SocketAddr> {
-        let mut taken = 0;
-        let take = |member: &Member| {
-            let wanted = taken < count && member.status == Status::Alive && member.address != self.0.advertise;
-            taken += usize::from(wanted);
-            wanted
+        let mut selected = 0;
+        let select = |member: &Member| {
+            let is_selected = selected < count && member.status == Status::Alive && member.address != self.0.advertise;
+            selected += usize::from(is_selected);
+            is_selected
         };
-        let members = self.gossip().map(|gossip| gossip.members_where(take)).unwrap_or_default();
+        let members = self.gossip().map(|gossip| gossip.members_where(select)).unwrap_or_default();
         members.into_iter().map(|member| member.address).collect()
     }
 
@@ -256,23 +256,24 @@ impl HostPool {
         let Some(gossip) = self.gossip() else { return Vec::new() };
         let servers = self.verified_servers();
         let (local_name, local_tags) = (self.0.local.member_name(), self.0.local.tags(None));
-        let members = gossip
-            .members_where(|member| member.name != local_name && member.tags.get(REGION) == local_tags.get(REGION));
-        let host = |member: Member| {
+        let members = gossip.members_where(|member| {
+            member.name != local_name && member.tags.get(REGION_TAG) == local_tags.get(REGION_TAG)
+        });
+        let to_host = |member: Member| {
             let tag = |name: &str| member.tags.get(name).map(ToString::to_string);
             let is_server = servers.iter().any(|(record, _)| record.member == *member.name);
-            let node = tag(NODE);
+            let node = tag(NODE_TAG);
             (is_server || node.is_some()).then(|| Host {
                 role: role(is_server, node.is_some()).to_owned(),
                 id: node.unwrap_or_else(|| member.name.to_string()),
-                name: tag(NAME).unwrap_or_default(),
+                name: tag(NAME_TAG).unwrap_or_default(),
                 address: member.address.to_string(),
                 status: state(member.status).to_owned(),
-                datacenter: tag(DATACENTER).unwrap_or_default(),
-                version: tag(VERSION).unwrap_or_default(),
+                datacenter: tag(DATACENTER_TAG).unwrap_or_default(),
+                version: tag(VERSION_TAG).unwrap_or_default(),
             })
         };
-        members.into_iter().filter_map(host).collect()
+        members.into_iter().filter_map(to_host).collect()
     }
 
     async fn start(&self, keys: Vec<GossipKey>, tags: BTreeMap<Text, Text>) -> Result<Gossip, PoolError> {
@@ -302,17 +303,17 @@ impl HostPool {
     fn verified_servers(&self) -> Vec<(ServerRecord, Status)> {
         let mut state = self.lock();
         let State { gossip, credentials, verified } = &mut *state;
-        let claims = gossip.as_ref().map(|gossip| gossip.members_where(|member| member.tags.contains_key(RPC)));
-        let known = std::mem::take(verified);
+        let claims = gossip.as_ref().map(|gossip| gossip.members_where(|member| member.tags.contains_key(RPC_TAG)));
+        let cached = std::mem::take(verified);
         let verify = |member: Member| {
             let record = ServerRecord {
                 region: self.0.local.region.clone(),
                 member: member.name.to_string(),
                 gossip: member.address,
-                rpc: member.tags.get(RPC)?.to_string(),
-                signature: member.tags.get(SIGNATURE)?.to_string(),
+                rpc: member.tags.get(RPC_TAG)?.to_string(),
+                signature: member.tags.get(SIGNATURE_TAG)?.to_string(),
             };
-            let is_valid = known.get(&record).copied().unwrap_or_else(|| record.verify(&credentials.verify_keys));
+            let is_valid = cached.get(&record).copied().unwrap_or_else(|| record.verify(&credentials.verify_keys));
             verified.insert(record.clone(), is_valid);
             is_valid.then_some((record, member.status))
         };

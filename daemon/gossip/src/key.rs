@@ -21,7 +21,7 @@ impl GossipKey {
         let bytes = STANDARD.decode(text.trim()).map_err(|_| KeyError::NotBase64)?;
         match bytes.len() {
             16 | 24 | 32 => Ok(Self(bytes)),
-            length => Err(KeyError::Length(length)),
+            length => Err(KeyError::InvalidLength(length)),
         }
     }
     /// The key as base64, for the keyring file and for listing to the operator.
@@ -44,12 +44,12 @@ impl fmt::Debug for GossipKey {
 /// Generates a random key of 32 bytes, as base64. Fails if the system's random number generator does.
 pub fn generate_key() -> Result<String, KeyError> {
     let mut bytes = [0; 32];
-    fill(&mut bytes)?;
+    fill_random(&mut bytes)?;
     Ok(STANDARD.encode(bytes))
 }
 
 /// Fills `bytes` with cryptographically secure random bytes.
-pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), KeyError> {
+pub(crate) fn fill_random(bytes: &mut [u8]) -> Result<(), KeyError> {
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), bytes).map_err(|_| KeyError::Randomness)
 }
 
@@ -100,12 +100,12 @@ mod tests {
             assert_eq!(key.to_base64(), text);
             Cipher::new(key).unwrap();
         }
-        assert!(matches!(GossipKey::from_base64(&STANDARD.encode([7; 20])), Err(KeyError::Length(20))));
+        assert!(matches!(GossipKey::from_base64(&STANDARD.encode([7; 20])), Err(KeyError::InvalidLength(20))));
         assert!(matches!(GossipKey::from_base64("not base64"), Err(KeyError::NotBase64)));
     }
 
     #[test]
-    fn a_generated_key_is_one_of_32_bytes_and_debug_hides_it() {
+    fn generated_key_has_32_bytes_and_debug_redacts_it() {
         let text = generate_key().unwrap();
         let key = GossipKey::from_base64(&text).unwrap();
         assert_eq!(key.0.len(), 32);

@@ -17,14 +17,14 @@ const MAX_FILE_SIZE: u64 = 64 * 1024;
 
 /// The keys of one agent. `Debug` shows none.
 #[derive(Clone)]
-pub struct Keyring(Arc<Shared>);
+pub struct Keyring(Arc<Inner>);
 
-struct Shared {
+struct Inner {
     file: Option<PathBuf>,
     /// Whether the keys change only through `replace`. Keyring commands from members are then rejected.
     managed: bool,
     /// Serializes changes while the file is written.
-    changing: Mutex<()>,
+    update_lock: Mutex<()>,
     ciphers: RwLock<Vec<Arc<Cipher>>>,
 }
 
@@ -43,12 +43,12 @@ impl Keyring {
     /// Loads a keyring file, or creates it from `initial` (the `encrypt` setting). Returns `None` if there is neither.
     /// An existing file takes precedence, because keys may have been rotated since. Blocks.
     pub fn load(file: &Path, initial: Option<&str>) -> Result<Option<Self>, KeyringError> {
-        match read(file)? {
+        match read_keys(file)? {
             Some(keys) => {
                 let ciphers = keys.into_iter().map(|key| Ok(Arc::new(Cipher::new(key)?)));
-                let ring = Self::from_ciphers(Some(file.to_owned()), ciphers.collect::<Result<_, KeyringError>>()?);
+                let keyring = Self::from_ciphers(Some(file.to_owned()), ciphers.collect::<Result<_, KeyringError>>()?);
                 if let Some(initial) = initial.map(GossipKey::from_base64).transpose()?
-                    && !ring.keys().contains(&initial)
+                    && !keyring.keys().contains(&initial)
                 {
                     tracing::warn!(
                         file = %file.display(),
@@ -56,13 +56,13 @@ impl Keyring {
                          to use `encrypt`"
                     );
                 }
-                Ok(Some(ring))
+                Ok(Some(keyring))
             }
             None => match initial {
                 None => Ok(None),
                 Some(key) => {
                     let cipher = Cipher::new(GossipKey::from_base64(key)?)?;
-                    write(file, std::slice::from_ref(&cipher.key))?;
+                    write_keys(file, std::slice::from_ref(&cipher.key))?;
                     Ok(Some(Self::from_ciphers(Some(file.to_owned()), vec![Arc::new(cipher)])))
                 }
             },
@@ -71,14 +71,14 @@ impl Keyring {
 
     /// A keyring for the host pool, whose keys the servers distribute.
     pub(crate) fn managed(keys: Vec<GossipKey>) -> Result<Self, KeyringError> {
-        let ring = Self(Arc::new(Shared {
+        let keyring = Self(Arc::new(Inner {
             file: None,
             managed: true,
-            changing: Mutex::default(),
+            update_lock: Mutex::default(),
             ciphers: RwLock::default(),
         }));
-        ring.replace(keys)?;
-        Ok(ring)
+        keyring.replace(keys)?;
+        Ok(keyring)
     }
 
     pub(crate) fn is_managed(&self) -> bool {
@@ -87,7 +87,7 @@ impl Keyring {
 
     /// Replaces all keys; the first one becomes the primary key.
     pub(crate) fn replace(&self, keys: Vec<GossipKey>) -> Result<(), KeyringError> {
-        self.change(|ciphers| {
+        self.modify(|ciphers| {
             *ciphers =
                 keys.into_iter().take(MAX_KEYS).map(|key| Cipher::new(key).map(Arc::new)).collect::<Result<_, _>>()?;
             Ok(())
@@ -95,7 +95,7 @@ impl Keyring {
     }
 
     fn from_ciphers(file: Option<PathBuf>, ciphers: Vec<Arc<Cipher>>) -> Self {
-        Self(Arc::new(Shared { file, managed: false, changing: Mutex::default(), ciphers: RwLock::new(ciphers) }))
+        Self(Arc::new(Inner { file, managed: false, update_lock: Mutex::default(), ciphers: RwLock::new(ciphers) }))
     }
 
     /// Every key, the primary one first.
@@ -105,7 +105,7 @@ impl Keyring {
 
     /// Appends a key, unless it is already installed. Blocks.
     pub(crate) fn install(&self, key: GossipKey) -> Result<(), KeyringError> {
-        self.change(|ciphers| {
+        self.modify(|ciphers| {
             if ciphers.iter().all(|cipher| cipher.key != key) {
                 if ciphers.len() >= MAX_KEYS {
                     return Err(KeyringError::Full(MAX_KEYS));
@@ -118,8 +118,8 @@ impl Keyring {
 
     /// Makes an installed key the primary key. Blocks.
     pub(crate) fn use_key(&self, key: &GossipKey) -> Result<(), KeyringError> {
-        self.change(|ciphers| {
-            let index = ciphers.iter().position(|cipher| cipher.key == *key).ok_or(KeyringError::Unknown)?;
+        self.modify(|ciphers| {
+            let index = ciphers.iter().position(|cipher| cipher.key == *key).ok_or(KeyringError::UnknownKey)?;
             let cipher = ciphers.remove(index);
             ciphers.insert(0, cipher);
             Ok(())
@@ -128,8 +128,8 @@ impl Keyring {
 
     /// Removes a key other than the primary key. Blocks.
     pub(crate) fn remove(&self, key: &GossipKey) -> Result<(), KeyringError> {
-        self.change(|ciphers| match ciphers.iter().position(|cipher| cipher.key == *key) {
-            Some(0) => Err(KeyringError::Primary),
+        self.modify(|ciphers| match ciphers.iter().position(|cipher| cipher.key == *key) {
+            Some(0) => Err(KeyringError::RemovingPrimary),
             Some(index) => {
                 ciphers.remove(index);
                 Ok(())
@@ -139,16 +139,16 @@ impl Keyring {
         })
     }
 
-    fn change(
+    fn modify(
         &self,
         update: impl FnOnce(&mut Vec<Arc<Cipher>>) -> Result<(), KeyringError>,
     ) -> Result<(), KeyringError> {
-        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let mut ciphers = self.ciphers();
         update(&mut ciphers)?;
         if let Some(file) = &self.0.file {
             let keys: Vec<_> = ciphers.iter().map(|cipher| cipher.key.clone()).collect();
-            write(file, &keys)?;
+            write_keys(file, &keys)?;
         }
         *self.0.ciphers.write().unwrap_or_else(PoisonError::into_inner) = ciphers;
         Ok(())
@@ -171,23 +171,23 @@ impl Keyring {
     }
 }
 
-fn read(file: &Path) -> Result<Option<Vec<GossipKey>>, KeyringError> {
+fn read_keys(file: &Path) -> Result<Option<Vec<GossipKey>>, KeyringError> {
     let text = match nomadd_fs::read_text(file, MAX_FILE_SIZE) {
         Ok(text) => text,
         Err(error) if error.is_not_found() => return Ok(None),
         Err(error) => return Err(KeyringError::File { path: file.to_owned(), source: error.into() }),
     };
-    let keys: Vec<String> = serde_json::from_str(&text).map_err(|_| KeyringError::Content(file.to_owned()))?;
+    let keys: Vec<String> = serde_json::from_str(&text).map_err(|_| KeyringError::Malformed(file.to_owned()))?;
     if keys.is_empty() || keys.len() > MAX_KEYS {
-        return Err(KeyringError::Content(file.to_owned()));
+        return Err(KeyringError::Malformed(file.to_owned()));
     }
     keys.iter().map(|key| Ok(GossipKey::from_base64(key)?)).collect::<Result<_, _>>().map(Some)
 }
 
-fn write(file: &Path, keys: &[GossipKey]) -> Result<(), KeyringError> {
+fn write_keys(file: &Path, keys: &[GossipKey]) -> Result<(), KeyringError> {
     let file_error = |source| KeyringError::File { path: file.to_owned(), source };
     let keys: Vec<String> = keys.iter().map(GossipKey::to_base64).collect();
-    let text = serde_json::to_vec_pretty(&keys).map_err(|_| KeyringError::Content(file.to_owned()))?;
+    let text = serde_json::to_vec_pretty(&keys).map_err(|_| KeyringError::Malformed(file.to_owned()))?;
     if let Some(directory) = file.parent() {
         std::fs::create_dir_all(directory).map_err(file_error)?;
     }
@@ -206,49 +206,49 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("server").join("serf.keyring");
         assert!(Keyring::load(&file, None).unwrap().is_none());
-        let (one, two) = (generate_key().unwrap(), generate_key().unwrap());
-        let ring = Keyring::load(&file, Some(&one)).unwrap().unwrap();
+        let (first_key, second_key) = (generate_key().unwrap(), generate_key().unwrap());
+        let keyring = Keyring::load(&file, Some(&first_key)).unwrap().unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        let second = GossipKey::from_base64(&two).unwrap();
-        assert!(matches!(ring.use_key(&second), Err(KeyringError::Unknown)));
-        ring.install(second.clone()).unwrap();
-        ring.install(second.clone()).unwrap();
-        ring.use_key(&second).unwrap();
-        assert!(matches!(ring.remove(&second), Err(KeyringError::Primary)));
-        let listed: Vec<String> = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-        assert_eq!(listed, [two.clone(), one.clone()]);
+        let second = GossipKey::from_base64(&second_key).unwrap();
+        assert!(matches!(keyring.use_key(&second), Err(KeyringError::UnknownKey)));
+        keyring.install(second.clone()).unwrap();
+        keyring.install(second.clone()).unwrap();
+        keyring.use_key(&second).unwrap();
+        assert!(matches!(keyring.remove(&second), Err(KeyringError::RemovingPrimary)));
+        let stored: Vec<String> = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        assert_eq!(stored, [second_key.clone(), first_key.clone()]);
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        let again = Keyring::load(&file, Some(&one)).unwrap().unwrap();
-        assert_eq!(again.keys(), ring.keys());
-        again.remove(&GossipKey::from_base64(&one).unwrap()).unwrap();
-        again.remove(&GossipKey::from_base64(&one).unwrap()).unwrap();
-        assert_eq!(again.keys(), [second]);
-        assert_eq!(format!("{ring:?}"), "Keyring");
+        let reloaded = Keyring::load(&file, Some(&first_key)).unwrap().unwrap();
+        assert_eq!(reloaded.keys(), keyring.keys());
+        reloaded.remove(&GossipKey::from_base64(&first_key).unwrap()).unwrap();
+        reloaded.remove(&GossipKey::from_base64(&first_key).unwrap()).unwrap();
+        assert_eq!(reloaded.keys(), [second]);
+        assert_eq!(format!("{keyring:?}"), "Keyring");
     }
 
     #[test]
-    fn a_file_that_is_no_keyring_is_refused() {
+    fn rejects_a_malformed_keyring_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("serf.keyring");
         for content in ["", "{}", "[]", "[1]"] {
             std::fs::write(&file, content).unwrap();
-            assert!(matches!(Keyring::load(&file, None), Err(KeyringError::Content(_))), "{content:?}");
+            assert!(matches!(Keyring::load(&file, None), Err(KeyringError::Malformed(_))), "{content:?}");
         }
         std::fs::write(&file, "[\"AAAA\"]").unwrap();
         assert!(matches!(Keyring::load(&file, None), Err(KeyringError::Key(_))));
     }
 
     #[test]
-    fn a_change_that_is_not_written_does_not_happen() {
+    fn failed_write_leaves_the_keys_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("serf.keyring");
-        let ring = Keyring::load(&file, Some(&generate_key().unwrap())).unwrap().unwrap();
+        let keyring = Keyring::load(&file, Some(&generate_key().unwrap())).unwrap().unwrap();
         // A file cannot replace a directory.
         std::fs::remove_file(&file).unwrap();
         std::fs::create_dir(&file).unwrap();
         let key = GossipKey::from_base64(&generate_key().unwrap()).unwrap();
-        assert!(matches!(ring.install(key), Err(KeyringError::File { .. })));
-        assert_eq!(ring.keys().len(), 1);
+        assert!(matches!(keyring.install(key), Err(KeyringError::File { .. })));
+        assert_eq!(keyring.keys().len(), 1);
     }
 
     #[test]

@@ -7,14 +7,14 @@
 
 mod check;
 mod codec;
+#[cfg(test)]
+mod compat;
 mod config;
 mod core;
 mod error;
 mod handle;
 pub mod hosts;
 mod identity;
-#[cfg(test)]
-mod kept;
 mod key;
 mod keyring;
 mod member;

@@ -84,7 +84,7 @@ pub struct JoinReport {
     /// How many addresses were joined, not counting this agent's own.
     pub joined: usize,
     /// Whether this agent's own address was among them.
-    pub own: bool,
+    pub includes_local: bool,
     /// The addresses that failed, each with its error.
     pub errors: Vec<(String, JoinError)>,
 }

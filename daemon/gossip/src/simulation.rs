@@ -24,8 +24,8 @@ use crate::wire::{Request, Response};
 
 enum Event {
     Packet { to: SocketAddr, packet: Vec<u8> },
-    Asked { from: usize, to: SocketAddr, why: ExchangeReason, request: Request, request_count: usize },
-    Answer { to: usize, from: SocketAddr, why: ExchangeReason, response: Response, request_count: usize },
+    Request { from: usize, to: SocketAddr, reason: ExchangeReason, request: Request, request_count: usize },
+    Response { to: usize, from: SocketAddr, reason: ExchangeReason, response: Response, request_count: usize },
     Tick(usize),
 }
 
@@ -40,23 +40,23 @@ struct Host {
 }
 
 /// The network and its hosts.
-struct World {
+struct Simulation {
     hosts: Vec<Host>,
-    at: Duration,
+    elapsed: Duration,
     /// The wall time at the start of the simulation. Tests change it to step the clocks.
     started_at: Time,
-    events: BinaryHeap<Reverse<(Duration, u64)>>,
-    contents: BTreeMap<u64, Event>,
+    queue: BinaryHeap<Reverse<(Duration, u64)>>,
+    events: BTreeMap<u64, Event>,
     count: u64,
     rng: SmallRng,
     /// The loss rate of datagrams and TCP segments.
-    loss: f64,
+    loss_rate: f64,
     /// Whether all datagrams are dropped.
-    no_udp: bool,
+    drop_udp: bool,
     /// These hosts are partitioned from the others.
     partitioned: BTreeSet<usize>,
     timing: Timing,
-    packets: u64,
+    packet_count: u64,
     /// Every packet, if recording is on.
     recorded: Option<Vec<(SocketAddr, Vec<u8>)>>,
     /// The members that any host saw as failed, with the time.
@@ -73,21 +73,21 @@ fn name(host: usize) -> String {
     format!("server-{host}.global")
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
         Self {
             hosts: Vec::new(),
-            at: Duration::ZERO,
+            elapsed: Duration::ZERO,
             started_at: Time(1_700_000_000_000_000_000),
-            events: BinaryHeap::new(),
-            contents: BTreeMap::new(),
+            queue: BinaryHeap::new(),
+            events: BTreeMap::new(),
             count: 0,
             rng: SmallRng::seed_from_u64(seed),
-            loss: 0.0,
-            no_udp: false,
+            loss_rate: 0.0,
+            drop_udp: false,
             partitioned: BTreeSet::new(),
             timing: Timing::default(),
-            packets: 0,
+            packet_count: 0,
             recorded: None,
             failures: Vec::new(),
             seen_revisions: Vec::new(),
@@ -96,23 +96,23 @@ impl World {
     }
 
     /// `members` hosts that have joined through the first one and know each other.
-    fn joined(seed: u64, members: usize) -> Self {
-        let mut world = Self::new(seed);
+    fn with_joined_members(seed: u64, members: usize) -> Self {
+        let mut sim = Self::new(seed);
         for host in 0..members {
-            world.start(host, &name(host));
+            sim.start(host, &name(host));
             if host > 0 {
-                world.join(host, 0);
+                sim.join(host, 0);
             }
-            world.run(Duration::from_millis(50));
+            sim.run_for(Duration::from_millis(50));
         }
-        world.run_until(Duration::from_secs(40), "all members see each other as alive", |world| {
-            (0..members).all(|host| world.count(host, Status::Alive) == members)
+        sim.run_until(Duration::from_secs(40), "all members see each other as alive", |sim| {
+            (0..members).all(|host| sim.count(host, Status::Alive) == members)
         });
-        world
+        sim
     }
 
     fn now(&self) -> Now {
-        Now { at: self.at, wall: Time(self.started_at.0 + self.at.as_nanos() as i64) }
+        Now { monotonic: self.elapsed, wall: Time(self.started_at.0 + self.elapsed.as_nanos() as i64) }
     }
 
     fn start(&mut self, host: usize, name: &str) {
@@ -121,7 +121,7 @@ impl World {
         let tags = BTreeMap::from([("role".into(), "nomad".into()), ("host".into(), host.to_string().into())]);
         let seed = self.rng.random();
         let core = Core::new(identity, tags, self.timing.clone(), seed, self.now());
-        let new_host = Host { core, next_tick: None, alive: true, paused: None, started_at: self.at };
+        let new_host = Host { core, next_tick: None, alive: true, paused: None, started_at: self.elapsed };
         if host == self.hosts.len() {
             self.hosts.push(new_host);
             self.seen_revisions.push(0);
@@ -131,9 +131,9 @@ impl World {
         self.perform_actions(host);
     }
 
-    fn join(&mut self, host: usize, through: usize) {
-        let request = self.hosts[host].core.join();
-        self.send_request(host, address(through), ExchangeReason::Join, request, 0);
+    fn join(&mut self, host: usize, seed_host: usize) {
+        let request = self.hosts[host].core.join_request();
+        self.send_request(host, address(seed_host), ExchangeReason::Join, request, 0);
     }
 
     /// Runs a closure on a host's core and performs the resulting actions.
@@ -144,10 +144,10 @@ impl World {
         result
     }
 
-    fn push(&mut self, after: Duration, event: Event) {
+    fn schedule(&mut self, delay: Duration, event: Event) {
         self.count += 1;
-        self.events.push(Reverse((self.at + after, self.count)));
-        self.contents.insert(self.count, event);
+        self.queue.push(Reverse((self.elapsed + delay, self.count)));
+        self.events.insert(self.count, event);
     }
 
     fn latency(&mut self) -> Duration {
@@ -157,10 +157,10 @@ impl World {
     /// The one-way latency of a TCP exchange. Each loss adds a retransmission delay.
     fn tcp_latency(&mut self) -> Duration {
         let mut latency = self.latency();
-        let mut wait = Duration::from_secs(1);
-        while self.rng.random_bool(self.loss) {
-            latency += wait;
-            wait *= 2;
+        let mut retransmission_timeout = Duration::from_secs(1);
+        while self.rng.random_bool(self.loss_rate) {
+            latency += retransmission_timeout;
+            retransmission_timeout *= 2;
         }
         latency
     }
@@ -169,45 +169,45 @@ impl World {
         &mut self,
         from: usize,
         to: SocketAddr,
-        why: ExchangeReason,
+        reason: ExchangeReason,
         request: Request,
         request_count: usize,
     ) {
         let latency = self.tcp_latency();
-        self.push(latency, Event::Asked { from, to, why, request, request_count });
+        self.schedule(latency, Event::Request { from, to, reason, request, request_count });
     }
 
     fn perform_actions(&mut self, host: usize) {
-        let actions = self.hosts[host].core.actions();
+        let actions = self.hosts[host].core.take_actions();
         for action in actions {
             match action {
                 Action::Send { to, packet } => {
-                    self.packets += 1;
+                    self.packet_count += 1;
                     if let Some(recorded) = &mut self.recorded {
                         recorded.push((to, packet.clone()));
                     }
-                    if self.no_udp || self.rng.random_bool(self.loss) || self.is_partitioned(host, to) {
+                    if self.drop_udp || self.rng.random_bool(self.loss_rate) || self.is_partitioned(host, to) {
                         continue;
                     }
                     let latency = self.latency();
-                    self.push(latency, Event::Packet { to, packet });
+                    self.schedule(latency, Event::Packet { to, packet });
                 }
-                Action::Exchange { to, why, request } => self.send_request(host, to, why, request, 0),
+                Action::Exchange { to, reason, request } => self.send_request(host, to, reason, request, 0),
                 Action::PersistGeneration { .. } | Action::Warn(_) => {}
             }
         }
-        if let Some(next) = self.hosts[host].core.next()
+        if let Some(next) = self.hosts[host].core.next_deadline()
             && self.hosts[host].next_tick.is_none_or(|next_tick| next < next_tick)
         {
             self.hosts[host].next_tick = Some(next);
-            self.push(next.saturating_sub(self.at), Event::Tick(host));
+            self.schedule(next.saturating_sub(self.elapsed), Event::Tick(host));
         }
         let revision = self.hosts[host].core.table().revision();
         if self.seen_revisions[host] != revision {
             self.seen_revisions[host] = revision;
             for member in self.hosts[host].core.table().members() {
                 if member.status == Status::Failed {
-                    self.failures.push((self.at, host, member.name.to_string()));
+                    self.failures.push((self.elapsed, host, member.name.to_string()));
                 }
             }
         }
@@ -218,24 +218,24 @@ impl World {
         to.is_some_and(|to| self.partitioned.contains(&from) != self.partitioned.contains(&to))
     }
 
-    fn at_address(&self, to: SocketAddr) -> Option<usize> {
+    fn live_host_at(&self, to: SocketAddr) -> Option<usize> {
         self.hosts.iter().position(|host| host.alive && host.core.identity().address == to)
     }
 
     /// Advances the simulated time, dispatching the events that fall due.
-    fn run(&mut self, span: Duration) {
-        let end = self.at + span;
-        while let Some(&Reverse((at, count))) = self.events.peek() {
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.elapsed + duration;
+        while let Some(&Reverse((at, event_id))) = self.queue.peek() {
             if at > end {
                 break;
             }
-            self.events.pop();
-            self.at = at;
-            if let Some(event) = self.contents.remove(&count) {
+            self.queue.pop();
+            self.elapsed = at;
+            if let Some(event) = self.events.remove(&event_id) {
                 self.dispatch(event);
             }
         }
-        self.at = end;
+        self.elapsed = end;
     }
 
     /// Pauses the process. Its sockets keep buffering packets.
@@ -252,48 +252,52 @@ impl World {
     }
 
     fn dispatch(&mut self, event: Event) {
-        let at = match &event {
-            Event::Packet { to, .. } | Event::Asked { to, .. } => self.at_address(*to),
-            Event::Answer { to, .. } | Event::Tick(to) => Some(*to),
+        let host_index = match &event {
+            Event::Packet { to, .. } | Event::Request { to, .. } => self.live_host_at(*to),
+            Event::Response { to, .. } | Event::Tick(to) => Some(*to),
         };
-        if let Some(buffered) = at.and_then(|at| self.hosts.get_mut(at)).and_then(|host| host.paused.as_mut()) {
+        if let Some(buffered) =
+            host_index.and_then(|host_index| self.hosts.get_mut(host_index)).and_then(|host| host.paused.as_mut())
+        {
             buffered.push(event);
             return;
         }
         match event {
             Event::Packet { to, packet } => {
-                if let Some(host) = self.at_address(to) {
-                    self.with_core(host, |core, now| core.packet(now, &packet));
+                if let Some(host) = self.live_host_at(to) {
+                    self.with_core(host, |core, now| core.handle_packet(now, &packet));
                 }
             }
-            Event::Asked { from, to, why, request, request_count } => {
+            Event::Request { from, to, reason, request, request_count } => {
                 if self.is_partitioned(from, to) {
                     return;
                 }
-                if let Some(host) = self.at_address(to) {
+                if let Some(host) = self.live_host_at(to) {
                     let response = self.with_core(host, |core, now| core.handle_request(now, request));
                     let latency = self.tcp_latency();
-                    self.push(latency, Event::Answer { to: from, from: to, why, response, request_count });
+                    self.schedule(latency, Event::Response { to: from, from: to, reason, response, request_count });
                 }
             }
-            Event::Answer { to, from, why, response, request_count } => {
+            Event::Response { to, from, reason, response, request_count } => {
                 if !self.hosts[to].alive || self.is_partitioned(to, from) {
                     return;
                 }
-                match self.with_core(to, |core, now| core.handle_response(now, why, response)) {
-                    ExchangeOutcome::Ask(request) if request_count < 4 => {
-                        self.send_request(to, from, why, request, request_count + 1)
+                match self.with_core(to, |core, now| core.handle_response(now, reason, response)) {
+                    ExchangeOutcome::FollowUp(request) if request_count < 4 => {
+                        self.send_request(to, from, reason, request, request_count + 1)
                     }
                     ExchangeOutcome::Conflict { holder } => self.conflicts.push((to, holder)),
                     _ => {}
                 }
             }
             Event::Tick(host) => {
-                let at = self.at;
+                let host_index = self.elapsed;
                 let state = &mut self.hosts[host];
-                if state.next_tick == Some(at) || state.next_tick.is_some_and(|next_tick| next_tick <= at) {
+                if state.next_tick == Some(host_index)
+                    || state.next_tick.is_some_and(|next_tick| next_tick <= host_index)
+                {
                     state.next_tick = None;
-                    if state.alive && state.started_at <= at {
+                    if state.alive && state.started_at <= host_index {
                         self.with_core(host, |core, now| core.tick(now));
                     }
                 }
@@ -302,17 +306,21 @@ impl World {
     }
 
     /// Runs until `condition` holds and returns how long that took.
-    fn run_until(&mut self, max: Duration, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
-        let started_at = self.at;
+    fn run_until(&mut self, timeout: Duration, description: &str, condition: impl Fn(&Self) -> bool) -> Duration {
+        let started_at = self.elapsed;
         while !condition(self) {
-            assert!(self.at - started_at < max, "not within {max:?}: {what}\n{}", self.lists());
-            self.run(Duration::from_millis(100));
+            assert!(
+                self.elapsed - started_at < timeout,
+                "not within {timeout:?}: {description}\n{}",
+                self.format_member_lists()
+            );
+            self.run_for(Duration::from_millis(100));
         }
-        self.at - started_at
+        self.elapsed - started_at
     }
 
     /// Every host's member list, for failure messages.
-    fn lists(&self) -> String {
+    fn format_member_lists(&self) -> String {
         let line = |host: &Host| {
             let members = host.core.table().members();
             let members = members.iter().map(|m| format!("{}@{} {} {}", m.name, m.address, m.status, m.generation));

@@ -6,13 +6,13 @@
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::keyring::Keyring;
-use crate::seal::{DecryptError, OVERHEAD, REFUSAL, open, seal};
+use crate::seal::{DecryptError, OVERHEAD, REJECTION, open, seal};
 
 /// The maximum number of message bytes in one frame.
-const CHUNK: usize = 64 * 1024;
+const CHUNK_SIZE: usize = 64 * 1024;
 /// The size limit of the first frame.
-const MAX_HELLO: usize = 64;
-const RANDOM: usize = 16;
+const MAX_HELLO_SIZE: usize = 64;
+const RANDOM_LEN: usize = 16;
 
 /// The unencrypted reason that a peer sends before it closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,28 +20,28 @@ pub enum RejectReason {
     /// It does not have our key.
     UnknownKey,
     /// It requires encryption.
-    KeyWanted,
+    KeyRequired,
     /// It has no key.
     NoKey,
     /// It uses another protocol version.
-    Version,
+    VersionMismatch,
 }
 
 impl RejectReason {
     const fn code(self) -> u8 {
         match self {
             Self::UnknownKey => 1,
-            Self::KeyWanted => 2,
+            Self::KeyRequired => 2,
             Self::NoKey => 3,
-            Self::Version => 4,
+            Self::VersionMismatch => 4,
         }
     }
     const fn from_code(code: u8) -> Self {
         match code {
             1 => Self::UnknownKey,
-            2 => Self::KeyWanted,
+            2 => Self::KeyRequired,
             3 => Self::NoKey,
-            _ => Self::Version,
+            _ => Self::VersionMismatch,
         }
     }
 }
@@ -54,10 +54,10 @@ pub enum StreamError {
     Io(#[from] std::io::Error),
     /// A frame cannot be decrypted.
     #[error("cannot decrypt a frame")]
-    DecryptError(DecryptError),
+    Decrypt(DecryptError),
     /// The peer rejected the connection.
     #[error("the peer rejected the connection")]
-    RejectReason(RejectReason),
+    Rejected(RejectReason),
     /// A frame or message is larger than allowed.
     #[error("a message is too large")]
     TooLarge,
@@ -65,8 +65,8 @@ pub enum StreamError {
 
 #[derive(Clone, Copy)]
 enum Side {
-    Dialled,
-    Accepted,
+    Dialer,
+    Listener,
 }
 
 /// A connection whose two ends have proven that they hold a key of the keyring, if there is one.
@@ -84,45 +84,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
     pub async fn dial(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
         let mut random = random()?;
         write_frame(&mut stream, keyring.as_ref(), b"hello", &random).await?;
-        let response = read_frame(&mut stream, MAX_HELLO).await?;
-        if let [REFUSAL, code, ..] = response[..] {
-            return Err(StreamError::RejectReason(RejectReason::from_code(code)));
+        let response = read_frame(&mut stream, MAX_HELLO_SIZE).await?;
+        if let [REJECTION, code, ..] = response[..] {
+            return Err(StreamError::Rejected(RejectReason::from_code(code)));
         }
-        let theirs = open(keyring.as_ref(), &[b"welcome", &random[..]].concat(), &response)
-            .map_err(StreamError::DecryptError)?;
-        if theirs.len() != RANDOM {
-            return Err(StreamError::DecryptError(DecryptError::Foreign));
+        let remote_random =
+            open(keyring.as_ref(), &[b"welcome", &random[..]].concat(), &response).map_err(StreamError::Decrypt)?;
+        if remote_random.len() != RANDOM_LEN {
+            return Err(StreamError::Decrypt(DecryptError::Foreign));
         }
-        random.extend_from_slice(&theirs);
-        Ok(Self { stream, keyring, random, side: Side::Dialled, sent: 0, received: 0 })
+        random.extend_from_slice(&remote_random);
+        Ok(Self { stream, keyring, random, side: Side::Dialer, sent: 0, received: 0 })
     }
 
     /// Performs the listening side's handshake. A rejected peer is sent the reason.
     pub async fn accept(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
-        let hello = read_frame(&mut stream, MAX_HELLO).await?;
+        let hello = read_frame(&mut stream, MAX_HELLO_SIZE).await?;
         let mut random = match open(keyring.as_ref(), b"hello", &hello) {
-            Ok(random) if random.len() == RANDOM => random,
-            Ok(_) => return Err(StreamError::DecryptError(DecryptError::Foreign)),
+            Ok(random) if random.len() == RANDOM_LEN => random,
+            Ok(_) => return Err(StreamError::Decrypt(DecryptError::Foreign)),
             Err(decrypt_error) => {
                 let reason = match decrypt_error {
                     DecryptError::WrongKey => RejectReason::UnknownKey,
-                    DecryptError::Unencrypted => RejectReason::KeyWanted,
+                    DecryptError::Unencrypted => RejectReason::KeyRequired,
                     DecryptError::Encrypted => RejectReason::NoKey,
-                    DecryptError::Foreign => RejectReason::Version,
+                    DecryptError::Foreign => RejectReason::VersionMismatch,
                 };
-                write_bytes(&mut stream, &[REFUSAL, reason.code()]).await?;
-                return Err(StreamError::DecryptError(decrypt_error));
+                write_bytes(&mut stream, &[REJECTION, reason.code()]).await?;
+                return Err(StreamError::Decrypt(decrypt_error));
             }
         };
         let local_random = self::random()?;
         write_frame(&mut stream, keyring.as_ref(), &[b"welcome", &random[..]].concat(), &local_random).await?;
         random.extend_from_slice(&local_random);
-        Ok(Self { stream, keyring, random, side: Side::Accepted, sent: 0, received: 0 })
+        Ok(Self { stream, keyring, random, side: Side::Listener, sent: 0, received: 0 })
     }
 
     /// Sends a message of any length.
     pub async fn send(&mut self, message: &[u8]) -> Result<(), StreamError> {
-        let mut chunks = message.chunks(CHUNK).peekable();
+        let mut chunks = message.chunks(CHUNK_SIZE).peekable();
         // An empty message is one empty frame.
         let mut next = Some(chunks.next().unwrap_or_default());
         while let Some(chunk) = next {
@@ -130,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
             let mut frame = Vec::with_capacity(1 + chunk.len());
             frame.push(u8::from(next.is_none()));
             frame.extend_from_slice(chunk);
-            let associated = self.associated(self.sent, matches!(self.side, Side::Dialled));
+            let associated = self.associated_data(self.sent, matches!(self.side, Side::Dialer));
             write_frame(&mut self.stream, self.keyring.as_ref(), &associated, &frame).await?;
             self.sent += 1;
         }
@@ -141,11 +141,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
     pub async fn receive(&mut self, max: usize) -> Result<Vec<u8>, StreamError> {
         let mut message = Vec::new();
         loop {
-            let packet = read_frame(&mut self.stream, CHUNK + OVERHEAD + 1).await?;
-            let associated = self.associated(self.received, matches!(self.side, Side::Accepted));
-            let frame = open(self.keyring.as_ref(), &associated, &packet).map_err(StreamError::DecryptError)?;
+            let packet = read_frame(&mut self.stream, CHUNK_SIZE + OVERHEAD + 1).await?;
+            let associated = self.associated_data(self.received, matches!(self.side, Side::Listener));
+            let frame = open(self.keyring.as_ref(), &associated, &packet).map_err(StreamError::Decrypt)?;
             self.received += 1;
-            let (last, chunk) = frame.split_first().ok_or(StreamError::DecryptError(DecryptError::Foreign))?;
+            let (last, chunk) = frame.split_first().ok_or(StreamError::Decrypt(DecryptError::Foreign))?;
             if message.len() + chunk.len() > max {
                 return Err(StreamError::TooLarge);
             }
@@ -153,24 +153,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
             match last {
                 1 => return Ok(message),
                 // Only the last frame may be short: an endless run of empty frames would never reach `max`.
-                _ if chunk.len() == CHUNK => {}
-                _ => return Err(StreamError::DecryptError(DecryptError::Foreign)),
+                _ if chunk.len() == CHUNK_SIZE => {}
+                _ => return Err(StreamError::Decrypt(DecryptError::Foreign)),
             }
         }
     }
 
-    fn associated(&self, count: u64, from_dialler: bool) -> Vec<u8> {
+    fn associated_data(&self, count: u64, from_dialer: bool) -> Vec<u8> {
         let mut bytes = b"frame".to_vec();
         bytes.extend_from_slice(&self.random);
-        bytes.push(u8::from(from_dialler));
+        bytes.push(u8::from(from_dialer));
         bytes.extend_from_slice(&count.to_be_bytes());
         bytes
     }
 }
 
 fn random() -> Result<Vec<u8>, StreamError> {
-    let mut bytes = vec![0; RANDOM];
-    crate::key::fill(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
+    let mut bytes = vec![0; RANDOM_LEN];
+    crate::key::fill_random(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
     Ok(bytes)
 }
 
@@ -197,8 +197,8 @@ async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S, max: usize) -> Result<
     let length = stream.read_u32().await? as usize;
     if length == 0 || length > max {
         // An impossible length for the first frame means that the peer uses another protocol.
-        return Err(if max == MAX_HELLO {
-            StreamError::DecryptError(DecryptError::Foreign)
+        return Err(if max == MAX_HELLO_SIZE {
+            StreamError::Decrypt(DecryptError::Foreign)
         } else {
             StreamError::TooLarge
         });
@@ -213,58 +213,58 @@ mod tests {
     use super::*;
     use crate::key::generate_key;
 
-    async fn pair(
-        ours: Option<Keyring>,
-        theirs: Option<Keyring>,
+    async fn session_pair(
+        local: Option<Keyring>,
+        remote: Option<Keyring>,
     ) -> (Result<Session<tokio::io::DuplexStream>, StreamError>, Result<Session<tokio::io::DuplexStream>, StreamError>)
     {
         let (a, b) = tokio::io::duplex(1 << 20);
-        tokio::join!(Session::dial(a, ours), Session::accept(b, theirs))
+        tokio::join!(Session::dial(a, local), Session::accept(b, remote))
     }
 
     #[tokio::test]
-    async fn messages_of_any_length_arrive_whole() {
-        let ring = Keyring::in_memory(&generate_key().unwrap()).unwrap();
-        for keyring in [None, Some(ring)] {
-            let (dialled, accepted) = pair(keyring.clone(), keyring).await;
+    async fn messages_of_any_length_arrive_intact() {
+        let test_keyring = Keyring::in_memory(&generate_key().unwrap()).unwrap();
+        for keyring in [None, Some(test_keyring)] {
+            let (dialled, accepted) = session_pair(keyring.clone(), keyring).await;
             let (mut dialled, mut accepted) = (dialled.unwrap(), accepted.unwrap());
-            for length in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK] {
+            for length in [0, 1, CHUNK_SIZE - 1, CHUNK_SIZE, CHUNK_SIZE + 1, 3 * CHUNK_SIZE] {
                 let message = vec![7; length];
                 dialled.send(&message).await.unwrap();
-                assert_eq!(accepted.receive(4 * CHUNK).await.unwrap(), message);
+                assert_eq!(accepted.receive(4 * CHUNK_SIZE).await.unwrap(), message);
                 accepted.send(&message).await.unwrap();
-                assert_eq!(dialled.receive(4 * CHUNK).await.unwrap(), message);
+                assert_eq!(dialled.receive(4 * CHUNK_SIZE).await.unwrap(), message);
             }
-            dialled.send(&vec![7; 2 * CHUNK]).await.unwrap();
-            assert!(matches!(accepted.receive(CHUNK).await, Err(StreamError::TooLarge)));
+            dialled.send(&vec![7; 2 * CHUNK_SIZE]).await.unwrap();
+            assert!(matches!(accepted.receive(CHUNK_SIZE).await, Err(StreamError::TooLarge)));
         }
     }
 
     #[tokio::test]
     async fn both_sides_learn_of_a_key_mismatch() {
-        let ring = || Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
-        for (ours, theirs, reason) in [
-            (ring(), ring(), RejectReason::UnknownKey),
-            (None, ring(), RejectReason::KeyWanted),
-            (ring(), None, RejectReason::NoKey),
+        let test_keyring = || Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
+        for (local, remote, reason) in [
+            (test_keyring(), test_keyring(), RejectReason::UnknownKey),
+            (None, test_keyring(), RejectReason::KeyRequired),
+            (test_keyring(), None, RejectReason::NoKey),
         ] {
-            let (dialled, accepted) = pair(ours, theirs).await;
-            assert!(matches!(dialled, Err(StreamError::RejectReason(output)) if output == reason), "{reason:?}");
-            assert!(matches!(accepted, Err(StreamError::DecryptError(_))));
+            let (dialled, accepted) = session_pair(local, remote).await;
+            assert!(matches!(dialled, Err(StreamError::Rejected(actual)) if actual == reason), "{reason:?}");
+            assert!(matches!(accepted, Err(StreamError::Decrypt(_))));
         }
     }
 
     #[tokio::test]
     async fn recorded_connection_cannot_be_replayed() {
-        let ring = Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
+        let test_keyring = Some(Keyring::in_memory(&generate_key().unwrap()).unwrap());
         // Record what a dialer sends.
         let (a, mut downstream) = tokio::io::duplex(1 << 20);
         let (mut upstream, b) = tokio::io::duplex(1 << 20);
         let recording = async {
-            let mut recorded = vec![0; 4 + OVERHEAD + RANDOM];
+            let mut recorded = vec![0; 4 + OVERHEAD + RANDOM_LEN];
             downstream.read_exact(&mut recorded).await.unwrap();
             upstream.write_all(&recorded).await.unwrap();
-            let mut welcome = vec![0; 4 + OVERHEAD + RANDOM];
+            let mut welcome = vec![0; 4 + OVERHEAD + RANDOM_LEN];
             upstream.read_exact(&mut welcome).await.unwrap();
             downstream.write_all(&welcome).await.unwrap();
             let mut message = vec![0; 4 + OVERHEAD + 1 + 5];
@@ -274,12 +274,12 @@ mod tests {
             recorded
         };
         let dialling = async {
-            let mut session = Session::dial(a, ring.clone()).await.unwrap();
+            let mut session = Session::dial(a, test_keyring.clone()).await.unwrap();
             session.send(b"order").await.unwrap();
             session
         };
         let accepting = async {
-            let mut session = Session::accept(b, ring.clone()).await.unwrap();
+            let mut session = Session::accept(b, test_keyring.clone()).await.unwrap();
             assert_eq!(session.receive(100).await.unwrap(), b"order");
         };
         let (recorded, _dialled, ()) = tokio::join!(recording, dialling, accepting);
@@ -287,7 +287,7 @@ mod tests {
         // Replay it on another connection to the same member.
         let (mut a, b) = tokio::io::duplex(1 << 20);
         a.write_all(&recorded).await.unwrap();
-        let mut session = Session::accept(b, ring).await.unwrap();
-        assert!(matches!(session.receive(100).await, Err(StreamError::DecryptError(DecryptError::WrongKey))));
+        let mut session = Session::accept(b, test_keyring).await.unwrap();
+        assert!(matches!(session.receive(100).await, Err(StreamError::Decrypt(DecryptError::WrongKey))));
     }
 }

@@ -88,7 +88,7 @@ pub struct Announcement {
     #[serde(rename = "g")]
     pub generation: u64,
     #[serde(rename = "w")]
-    pub what: BroadcastKind,
+    pub kind: BroadcastKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,29 +101,45 @@ pub enum BroadcastKind {
     Leaving {},
     /// An operator forced it to leave, and possibly pruned it.
     #[serde(rename = "f")]
-    Forced { prune: bool },
+    ForceLeave { prune: bool },
 }
 
 /// A request over TCP.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// A joining member's list. The response is the whole list.
-    Join { from: Identity, entries: Vec<Entry> },
+    Join {
+        #[serde(rename = "from")]
+        sender: Identity,
+        entries: Vec<Entry>,
+    },
     /// A digest of each bucket. The response has the buckets that differ.
-    Digest { from: Identity, buckets: Vec<u64> },
+    Digest {
+        #[serde(rename = "from")]
+        sender: Identity,
+        buckets: Vec<u64>,
+    },
     /// Some entries. The response is the responder's own entry.
-    Entries { from: Identity, entries: Vec<Entry> },
+    Entries {
+        #[serde(rename = "from")]
+        sender: Identity,
+        entries: Vec<Entry>,
+    },
     /// A command for the keyring.
-    Keyring { from: Identity, operation: KeyOperation },
+    Keyring {
+        #[serde(rename = "from")]
+        sender: Identity,
+        operation: KeyOperation,
+    },
 }
 
 impl Request {
-    pub fn from(&self) -> &Identity {
+    pub fn sender(&self) -> &Identity {
         match self {
-            Self::Join { from, .. }
-            | Self::Digest { from, .. }
-            | Self::Entries { from, .. }
-            | Self::Keyring { from, .. } => from,
+            Self::Join { sender, .. }
+            | Self::Digest { sender, .. }
+            | Self::Entries { sender, .. }
+            | Self::Keyring { sender, .. } => sender,
         }
     }
 }
@@ -162,9 +178,15 @@ pub enum Response {
     /// The keys, primary first, and an error if the operation failed.
     Keyring { keys: Vec<WireKey>, error: Option<String> },
     /// The claimed name already belongs to the member at `holder`.
-    Conflict { name: Text, holder: SocketAddr, own: SocketAddr },
+    Conflict {
+        name: Text,
+        holder: SocketAddr,
+        #[serde(rename = "own")]
+        claimant: SocketAddr,
+    },
     /// The request was rejected.
-    Refused { reason: String },
+    #[serde(rename = "Refused")]
+    Rejected { reason: String },
 }
 
 /// A datagram that notifies a member that its name is taken.
@@ -175,7 +197,7 @@ pub struct NameConflict {
     #[serde(rename = "h")]
     pub holder: SocketAddr,
     #[serde(rename = "o")]
-    pub own: SocketAddr,
+    pub claimant: SocketAddr,
 }
 
 /// Encodes a message. Fails only if memory allocation does.
@@ -200,23 +222,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_another_release_are_read() {
+    fn decodes_entries_from_a_newer_release() {
         #[derive(Serialize)]
-        struct Later {
+        struct NewerEntry {
             id: Identity,
             s: u8,
             colour: &'static str,
         }
         let identity = Identity { name: "a".into(), address: "[::1]:4648".parse().unwrap(), generation: 5 };
-        let later = rmp_serde::to_vec_named(&Later { id: identity.clone(), s: 200, colour: "blue" }).unwrap();
-        let read: Entry = decode(&later).unwrap();
-        assert_eq!(read.identity, identity);
-        assert_eq!(read.state, State::Unknown);
-        assert_eq!(read.version, (0, 0));
+        let encoded = rmp_serde::to_vec_named(&NewerEntry { id: identity.clone(), s: 200, colour: "blue" }).unwrap();
+        let decoded: Entry = decode(&encoded).unwrap();
+        assert_eq!(decoded.identity, identity);
+        assert_eq!(decoded.state, State::Unknown);
+        assert_eq!(decoded.version, (0, 0));
     }
 
     #[test]
-    fn keys_do_not_show_in_debug() {
+    fn debug_redacts_keys() {
         let text = crate::key::generate_key().unwrap();
         let request = KeyOperation::Install { key: WireKey(text.clone()) };
         assert!(!format!("{request:?}").contains(&text));

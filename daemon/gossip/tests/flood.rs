@@ -18,10 +18,10 @@ fn resident_bytes() -> u64 {
     text.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4096
 }
 
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -29,16 +29,16 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 /// Sends every kind of packet that an attacker can forge, and opens connections that send garbage or nothing.
 fn attack(address: SocketAddr, rounds: u64) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut number = 0x9e37_79b9_u64;
+    let mut rng_state = 0x9e37_79b9_u64;
     let mut packet = [0; 1500];
-    let mut silent = Vec::new();
+    let mut idle_connections = Vec::new();
     for round in 0..rounds {
         for byte in &mut packet {
-            number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            *byte = (number >> 56) as u8;
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            *byte = (rng_state >> 56) as u8;
         }
         packet[0] = [0xd1, 0xd2, 0xd3, packet[0]][(round % 4) as usize];
-        let _ = socket.send_to(&packet[..(number % 1500) as usize], address);
+        let _ = socket.send_to(&packet[..(rng_state % 1500) as usize], address);
         if round % 100 == 0
             && let Ok(mut stream) = TcpStream::connect(address)
         {
@@ -47,9 +47,9 @@ fn attack(address: SocketAddr, rounds: u64) {
                 100 => stream.write_all(&[&[0, 0, 0, 49], &packet[..49]].concat()),
                 _ => Ok(()),
             };
-            silent.push(stream);
-            if silent.len() > 20 {
-                silent.remove(0);
+            idle_connections.push(stream);
+            if idle_connections.len() > 20 {
+                idle_connections.remove(0);
             }
         }
         // A peer that fills the socket faster than it is read only loses its own packets.
@@ -95,9 +95,9 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
         tokio::task::spawn_blocking(move || attack(address, 50_000)).await.unwrap();
         let dropped = members[0].stats().dropped;
         // A slow member's socket drops most of the flood before it is read.
-        let is_enough =
+        let has_enough_drops =
             dropped.unencrypted > 100 && dropped.wrong_key > 100 && dropped.foreign > 100 && dropped.oversized > 10;
-        if Instant::now() >= end && is_enough {
+        if Instant::now() >= end && has_enough_drops {
             break dropped;
         }
         assert!(Instant::now() < end + Duration::from_secs(60), "{dropped:?}");

@@ -15,7 +15,7 @@ use std::fmt;
 use crate::hcl1::{self, Grammar};
 use crate::native;
 use crate::source::File;
-use lower::Lower;
+use lower::Lowerer;
 
 /// The maximum nesting depth.
 pub const MAX_DEPTH: usize = 32;
@@ -42,7 +42,7 @@ impl fmt::Display for Position {
 /// An error in a data file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{position}: {message}")]
-pub struct Problem {
+pub struct DataError {
     /// The position of the error.
     pub position: Position,
     /// The message, with the key, the value and the remedy.
@@ -77,7 +77,7 @@ pub enum Node {
 
 impl Node {
     /// Returns the name of the value's type, with an article, for error messages.
-    pub fn word(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self {
             Self::Text(_) => "a string",
             Self::Number(_) => "a number",
@@ -88,19 +88,19 @@ impl Node {
         }
     }
     /// Describes the value for an error message.
-    pub fn shown(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Text(text) => format!("{text:?}"),
             Self::Number(number) => number.to_string(),
             Self::Bool(flag) => flag.to_string(),
-            other => other.word().to_owned(),
+            other => other.type_name().to_owned(),
         }
     }
 }
 
 /// How unquoted numbers are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Numbers {
+pub enum NumberMode {
     /// As `Node::Number`.
     AsValues,
     /// As `Node::Text` with the digits of the file, so that `1.10` and `0123` lose nothing. Fractions in JSON stay numbers.
@@ -108,23 +108,23 @@ pub enum Numbers {
 }
 
 /// Parses a file. It is JSON if its name ends with `.json` or its text starts with `{`, and HCL otherwise.
-pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, Problem> {
-    parse_with(file, text, Numbers::AsValues)
+pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, DataError> {
+    parse_with(file, text, NumberMode::AsValues)
 }
 
 /// As `parse`, with a choice of how numbers are read.
-pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
+pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMap<String, Entry>, DataError> {
     let text = &*nomadd_text::normalize(text);
     if text.len() > MAX_FILE_BYTES {
         let message = format!("the file has {} bytes; the limit is {MAX_FILE_BYTES}", text.len());
-        return Err(Problem { position: Position { file: file.to_owned(), line: 0, column: 0 }, message });
+        return Err(DataError { position: Position { file: file.to_owned(), line: 0, column: 0 }, message });
     }
     if file.ends_with(".json") || text.trim_start().starts_with('{') {
         return json::parse(file, text, numbers);
     }
     // Heredocs and the ends of comments must not depend on the editor that saved the file.
     let text = text.replace("\r\n", "\n");
-    let lower = Lower { file: File::new(file, &text), numbers };
+    let lower = Lowerer { file: File::new(file, &text), numbers };
     // These files are HCL1 by origin, where `${` and `%{` are ordinary text. HCL2 would interpret them.
     let has_templates = text.contains("${") || text.contains("%{");
     // Only the HCL1 parser ends a comment at a lone CR, which a file with mixed line ends may have.
@@ -135,13 +135,13 @@ pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<S
     {
         return Ok(entries);
     }
-    let body = hcl1::parse(&text, Grammar::Data).map_err(|problem| {
-        let message = match &*problem.summary {
+    let body = hcl1::parse(&text, Grammar::Data).map_err(|error| {
+        let message = match &*error.summary {
             hcl1::TOO_DEEP => format!("blocks are nested more than {MAX_DEPTH} deep"),
-            hcl1::NOT_A_VALUE => problem.detail.clone(),
-            _ => format!("invalid HCL: {}", problem.detail),
+            hcl1::NOT_A_VALUE => error.detail.clone(),
+            _ => format!("invalid HCL: {}", error.detail),
         };
-        Problem { position: lower.position(problem.span), message: with_hint(message, problem.suggestion.clone()) }
+        DataError { position: lower.position(error.span), message: with_hint(message, error.suggestion.clone()) }
     })?;
     lower.body(&body, 0)
 }

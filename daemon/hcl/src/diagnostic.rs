@@ -61,8 +61,8 @@ impl Diagnostic {
         }
     }
 
-    pub fn at(file: &File<'_>, problem: Problem) -> Self {
-        let Details { span, summary, detail, suggestion } = *problem.0;
+    pub fn from_problem(file: &File<'_>, problem: Problem) -> Self {
+        let ProblemDetails { span, summary, detail, suggestion } = *problem.0;
         let ((line, column), (end_line, end_column)) = (file.position(span.start), file.position(span.end));
         // One replacement for each control character keeps the carets aligned and the terminal safe.
         let printable = |c: char| if c != '\t' && nomadd_text::is_terminal_control(c) { '\u{fffd}' } else { c };
@@ -129,10 +129,10 @@ impl From<Diagnostic> for Errors {
 
 /// An error at a span of the text being parsed.
 #[derive(Clone, Debug)]
-pub struct Problem(Box<Details>);
+pub struct Problem(Box<ProblemDetails>);
 
 #[derive(Clone, Debug)]
-pub struct Details {
+pub struct ProblemDetails {
     pub span: Span,
     pub summary: Cow<'static, str>,
     pub detail: String,
@@ -140,14 +140,14 @@ pub struct Details {
 }
 
 impl Deref for Problem {
-    type Target = Details;
-    fn deref(&self) -> &Details {
+    type Target = ProblemDetails;
+    fn deref(&self) -> &ProblemDetails {
         &self.0
     }
 }
 
 impl DerefMut for Problem {
-    fn deref_mut(&mut self) -> &mut Details {
+    fn deref_mut(&mut self) -> &mut ProblemDetails {
         &mut self.0
     }
 }
@@ -156,20 +156,20 @@ pub type ParseResult<T> = Result<T, Problem>;
 
 impl Problem {
     pub fn new(span: Span, summary: impl Into<Cow<'static, str>>, detail: impl Into<String>) -> Self {
-        Self(Box::new(Details { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
+        Self(Box::new(ProblemDetails { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
     }
 
     /// Adds a hint.
-    pub fn hint(mut self, suggestion: impl Into<String>) -> Self {
+    pub fn with_hint(mut self, suggestion: impl Into<String>) -> Self {
         self.suggestion = Some(suggestion.into());
         self
     }
 
     /// Adds a hint if this syntax error is probably caused by something in `source` that an editor does not show.
-    pub fn with_invisible_cause(self, source: &str) -> Self {
+    pub fn with_invisible_char_hint(self, source: &str) -> Self {
         let offset = self.span.start as usize;
         match nomadd_text::lookalike_hint(source, offset).or_else(|| padded_heredoc_hint(source, offset)) {
-            Some(hint) => self.hint(hint),
+            Some(hint) => self.with_hint(hint),
             None => self,
         }
     }

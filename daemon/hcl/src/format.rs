@@ -23,12 +23,12 @@ const MAX_ALIGNMENT: usize = 512;
 /// Formats a job file or a data file. `name` is the file's name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     let text = nomadd_text::normalize(text);
-    let to_diagnostic = |problem| Box::new(Diagnostic::at(&File::new(name, &text), problem));
-    let syntax = syntax(&text).map_err(to_diagnostic)?;
-    let tokens = lexer::tokens(&text, syntax);
+    let to_diagnostic = |problem| Box::new(Diagnostic::from_problem(&File::new(name, &text), problem));
+    let syntax = detect_syntax(&text).map_err(to_diagnostic)?;
+    let tokens = lexer::tokenize(&text, syntax);
     let formatted = layout(&tokens, syntax);
     // Removing a space can join two tokens, as in `1 . 2`. Such a file is not formatted.
-    let mut reformatted = lexer::tokens(&formatted, syntax).into_iter();
+    let mut reformatted = lexer::tokenize(&formatted, syntax).into_iter();
     if let Some(changed) = tokens.iter().find(|token| reformatted.next().is_none_or(|new| new.text != token.text)) {
         let span = Span::new(changed.offset, changed.offset + changed.text.len());
         let detail = "The canonical spacing would change what this means. Put parentheses around it.";
@@ -38,7 +38,7 @@ pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
 }
 
 /// Detects the syntax in which the file will be parsed. On failure, returns the HCL2 error.
-fn syntax(text: &str) -> Result<Syntax, Problem> {
+fn detect_syntax(text: &str) -> Result<Syntax, Problem> {
     match native::parse_body(text) {
         Ok(body) => {
             let is_job = body.items.iter().any(|item| matches!(item, Item::Block(block) if block.kind == "job"));
@@ -67,14 +67,14 @@ fn layout(tokens: &[Token<'_>], syntax: Syntax) -> String {
     let mut open_brackets = Vec::new();
     let mut lines: Vec<Line<'_>> = tokens
         .split_inclusive(|token| token.kind == Kind::Newline)
-        .map(|tokens| line(tokens, &mut open_brackets, syntax))
+        .map(|tokens| split_cells(tokens, &mut open_brackets, syntax))
         .collect();
     align(&mut lines, |line| &mut line.assignment);
     align(&mut lines, |line| &mut line.comment);
     lines.iter().flat_map(|line| [line.text.as_str(), line.newline]).collect()
 }
 
-fn line<'a>(tokens: &[Token<'a>], open_brackets: &mut Vec<isize>, syntax: Syntax) -> Line<'a> {
+fn split_cells<'a>(tokens: &[Token<'a>], open_brackets: &mut Vec<isize>, syntax: Syntax) -> Line<'a> {
     let (tokens, newline) = match tokens {
         [rest @ .., last] if last.kind == Kind::Newline => (rest, last.text),
         _ => (tokens, ""),
@@ -83,11 +83,12 @@ fn line<'a>(tokens: &[Token<'a>], open_brackets: &mut Vec<isize>, syntax: Syntax
         [code @ .., last] if !code.is_empty() && last.kind == Kind::LineComment => (code, Some(last.text.to_owned())),
         _ => (tokens, None),
     };
-    let equals = code.iter().skip(1).position(|token| token.is("=")).map(|at| at + 1);
-    let (lead, value) = code.split_at(equals.filter(|at| net_brackets(&code[*at..]) == 0).unwrap_or(code.len()));
-    let indent = if code.is_empty() { 0 } else { depth(open_brackets, net_brackets(code)) * INDENT };
+    let equals = code.iter().skip(1).position(|token| token.is_symbol("=")).map(|index| index + 1);
+    let (before_assignment, value) =
+        code.split_at(equals.filter(|index| net_brackets(&code[*index..]) == 0).unwrap_or(code.len()));
+    let indent = if code.is_empty() { 0 } else { indent_depth(open_brackets, net_brackets(code)) * INDENT };
     Line {
-        text: " ".repeat(indent) + &spacing::join(lead, syntax),
+        text: " ".repeat(indent) + &spacing::join(before_assignment, syntax),
         assignment: (!value.is_empty()).then(|| spacing::join(value, syntax)),
         comment,
         newline,
@@ -99,7 +100,7 @@ fn net_brackets(tokens: &[Token<'_>]) -> isize {
 }
 
 /// The depth of a line that opens `net` brackets more than it closes. One line indents by one level, however many it opens.
-fn depth(open_brackets: &mut Vec<isize>, mut net: isize) -> usize {
+fn indent_depth(open_brackets: &mut Vec<isize>, mut net: isize) -> usize {
     if net > 0 {
         open_brackets.push(net);
         return open_brackets.len() - 1;

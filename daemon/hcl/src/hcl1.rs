@@ -35,9 +35,9 @@ pub fn parse_body(source: &str) -> ParseResult<Body> {
 }
 
 pub(crate) fn parse(source: &str, grammar: Grammar) -> ParseResult<Body> {
-    Reader { source, grammar, at: 0 }.items(0, None).map_err(|problem| {
+    Parser { source, grammar, pos: 0 }.items(0, None).map_err(|problem| {
         match nomadd_text::lookalike_hint(source, problem.span.start as usize) {
-            Some(hint) => problem.hint(hint),
+            Some(hint) => problem.with_hint(hint),
             None => problem,
         }
     })
@@ -61,18 +61,18 @@ fn is_literal_value(value: &Expression) -> bool {
         Kind::Text(text) => {
             let sequences = text
                 .match_indices("${")
-                .map(|(at, _)| (at, ["var.", "local."]))
-                .chain(text.match_indices("%{").map(|(at, _)| (at, ["if ", "for "])));
+                .map(|(offset, _)| (offset, ["var.", "local."]))
+                .chain(text.match_indices("%{").map(|(offset, _)| (offset, ["if ", "for "])));
             // HCL1 has no template escapes or functions, so the task would receive them verbatim.
             let is_escaped = text.contains("$${") || text.contains("%%{");
             let is_call = |inside: &str| {
-                let is_name_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+                let is_name_char = |ch: char| ch.is_ascii_alphanumeric() || ch == '_';
                 inside.trim_start_matches(is_name_char).starts_with('(')
             };
             !is_escaped
-                && sequences.into_iter().all(|(at, words)| {
-                    let inside = text[at + 2..].trim_start_matches(['~', ' ']);
-                    !is_call(inside) && !words.iter().any(|word| inside.starts_with(word))
+                && sequences.into_iter().all(|(offset, prefixes)| {
+                    let inside = text[offset + 2..].trim_start_matches(['~', ' ']);
+                    !is_call(inside) && !prefixes.iter().any(|word| inside.starts_with(word))
                 })
         }
         Kind::List(items) => items.iter().all(is_literal_value),
@@ -81,32 +81,32 @@ fn is_literal_value(value: &Expression) -> bool {
     }
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     source: &'a str,
     grammar: Grammar,
-    at: usize,
+    pos: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Parser<'a> {
     fn rest(&self) -> &'a str {
-        self.source.get(self.at..).unwrap_or_default()
+        self.source.get(self.pos..).unwrap_or_default()
     }
 
     fn peek(&self) -> Option<char> {
         self.rest().chars().next()
     }
 
-    fn problem<T>(&self, at: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
-        let length = self.source.get(at..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
-        Err(Problem::new(Span::new(at, at + length), summary, detail.to_string()))
+    fn problem<T>(&self, offset: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
+        let length = self.source.get(offset..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
+        Err(Problem::new(Span::new(offset, offset + length), summary, detail.to_string()))
     }
 
-    fn invalid<T>(&self, at: usize, detail: impl Display) -> ParseResult<T> {
-        self.problem(at, "Invalid HCL1", detail)
+    fn invalid<T>(&self, offset: usize, detail: impl Display) -> ParseResult<T> {
+        self.problem(offset, "Invalid HCL1", detail)
     }
 
     /// Describes the next character for an error.
-    fn found(&self) -> String {
+    fn describe_next(&self) -> String {
         match self.peek() {
             None => "the end of the file".to_owned(),
             Some('\n' | '\r') => "the end of the line".to_owned(),
@@ -122,12 +122,14 @@ impl<'a> Reader<'a> {
     fn skip_while(&mut self, is_blank: fn(char) -> bool) -> ParseResult<()> {
         loop {
             let rest = self.rest().trim_start_matches(is_blank);
-            self.at = self.source.len() - rest.len();
+            self.pos = self.source.len() - rest.len();
             if rest.starts_with('#') || rest.starts_with("//") {
-                self.at += rest.find(['\r', '\n']).unwrap_or(rest.len());
+                self.pos += rest.find(['\r', '\n']).unwrap_or(rest.len());
             } else if let Some(inside) = rest.strip_prefix("/*") {
-                let Some(end) = inside.find("*/") else { return self.invalid(self.at, "this comment is never closed") };
-                self.at += end + 4;
+                let Some(end) = inside.find("*/") else {
+                    return self.invalid(self.pos, "this comment is never closed");
+                };
+                self.pos += end + 4;
             } else {
                 return Ok(());
             }
@@ -137,7 +139,7 @@ impl<'a> Reader<'a> {
     fn check_depth(&self, depth: usize) -> ParseResult<()> {
         if depth > MAX_DEPTH {
             return self.problem(
-                self.at,
+                self.pos,
                 TOO_DEEP,
                 format_args!("blocks and values are nested more than {MAX_DEPTH} deep"),
             );
@@ -156,12 +158,12 @@ impl<'a> Reader<'a> {
                     return self.problem(opened_at, "Unclosed configuration block", "this brace is never closed");
                 }
                 (Some('}'), Some(_)) => {
-                    self.at += 1;
+                    self.pos += 1;
                     return Ok(Body { items });
                 }
-                (Some('}'), None) => return self.invalid(self.at, "this closing brace has no matching opening brace"),
-                (Some(','), Some(_)) if self.grammar == Grammar::Job => self.at += 1,
-                (Some(','), _) if self.grammar == Grammar::Data && !items.is_empty() => self.at += 1,
+                (Some('}'), None) => return self.invalid(self.pos, "this closing brace has no matching opening brace"),
+                (Some(','), Some(_)) if self.grammar == Grammar::Job => self.pos += 1,
+                (Some(','), _) if self.grammar == Grammar::Data && !items.is_empty() => self.pos += 1,
                 _ => items.push(self.item(depth)?),
             }
         }
@@ -171,7 +173,7 @@ impl<'a> Reader<'a> {
     fn item(&mut self, depth: usize) -> ParseResult<Item> {
         self.check_depth(depth)?;
         let Some(name) = self.name()? else {
-            return self.invalid(self.at, format_args!("a key is expected here, not {}", self.found()));
+            return self.invalid(self.pos, format_args!("a key is expected here, not {}", self.describe_next()));
         };
         let mut labels = Vec::new();
         loop {
@@ -181,7 +183,7 @@ impl<'a> Reader<'a> {
             }
             match (self.peek(), self.grammar) {
                 (Some('='), _) | (Some(':'), Grammar::Data) if labels.is_empty() => {
-                    self.at += 1;
+                    self.pos += 1;
                     self.skip_whitespace()?;
                     // An object after an equals sign is a block too.
                     if self.peek() == Some('{') {
@@ -195,74 +197,75 @@ impl<'a> Reader<'a> {
                 _ => self.check_depth(labels.len())?,
             }
             let Some(label) = self.name()? else {
-                let (key, found) = (&name.text, self.found());
+                let (key, found) = (&name.text, self.describe_next());
                 return self.invalid(
-                    self.at,
+                    self.pos,
                     format_args!("an equals sign or a block is expected after {key:?}, not {found}"),
                 );
             };
             labels.push(label);
         }
-        let brace = Span::new(self.at, self.at + 1);
-        self.at += 1;
+        let brace = Span::new(self.pos, self.pos + 1);
+        self.pos += 1;
         let body = self.items(depth + 1, Some(brace.start as usize))?;
         Ok(Item::Block(Block { kind: name.text, kind_span: name.span, labels, brace, body }))
     }
 
     /// Reads a word or a quoted string; `None` where there is neither.
     fn name(&mut self) -> ParseResult<Option<Label>> {
-        let start = self.at;
+        let start = self.pos;
         let text = match self.peek() {
             Some('"') => self.string()?,
             Some(c) if c.is_alphabetic() || c == '_' || (c.is_numeric() && self.grammar == Grammar::Data) => {
-                self.take(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.')).to_owned()
+                self.take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.')).to_owned()
             }
             _ => return Ok(None),
         };
-        Ok(Some(Label { text, span: Span::new(start, self.at) }))
+        Ok(Some(Label { text, span: Span::new(start, self.pos) }))
     }
 
-    fn take(&mut self, accept: fn(char) -> bool) -> &'a str {
+    fn take_while(&mut self, accept: fn(char) -> bool) -> &'a str {
         let rest = self.rest();
         let length = rest.find(|c| !accept(c)).unwrap_or(rest.len());
-        self.at += length;
+        self.pos += length;
         &rest[..length]
     }
 
     fn value(&mut self, depth: usize) -> ParseResult<Expression> {
         self.check_depth(depth)?;
-        let start = self.at;
+        let start = self.pos;
         let kind = match self.peek() {
             Some('"') => Kind::Text(Arc::from(self.string()?)),
             Some('<') if self.rest().starts_with("<<") => Kind::Text(Arc::from(self.heredoc()?)),
             Some('[') => self.list(depth)?,
             Some('{') => {
-                self.at += 1;
-                object(self.items(depth + 1, Some(start))?)
+                self.pos += 1;
+                body_to_object(self.items(depth + 1, Some(start))?)
             }
-            _ => self.word()?,
+            _ => self.bare_literal()?,
         };
-        Ok(Expression { span: Span::new(start, self.at), kind })
+        Ok(Expression { span: Span::new(start, self.pos), kind })
     }
 
     fn list(&mut self, depth: usize) -> ParseResult<Kind> {
-        let opened_at = self.at;
-        self.at += 1;
+        let opened_at = self.pos;
+        self.pos += 1;
         let mut items = Vec::new();
         loop {
             self.skip_whitespace()?;
             match self.peek() {
                 None => return self.problem(opened_at, "Unclosed bracket", "this bracket is never closed"),
                 Some(']') => {
-                    self.at += 1;
+                    self.pos += 1;
                     return Ok(Kind::List(items));
                 }
-                Some(',') if self.grammar == Grammar::Job || !items.is_empty() => self.at += 1,
+                Some(',') if self.grammar == Grammar::Job || !items.is_empty() => self.pos += 1,
                 _ => {
                     items.push(self.value(depth + 1)?);
                     self.skip_whitespace()?;
                     if self.grammar == Grammar::Data && !matches!(self.peek(), None | Some(',' | ']')) {
-                        return self.invalid(self.at, format_args!("a comma is expected here, not {}", self.found()));
+                        return self
+                            .invalid(self.pos, format_args!("a comma is expected here, not {}", self.describe_next()));
                     }
                 }
             }
@@ -270,14 +273,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a number, `true`, `false` or `null`.
-    fn word(&mut self) -> ParseResult<Kind> {
-        let start = self.at;
-        match self.take(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '+' | '.')) {
-            "" => self.invalid(start, format_args!("a value is expected here, not {}", self.found())),
+    fn bare_literal(&mut self) -> ParseResult<Kind> {
+        let start = self.pos;
+        match self.take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '+' | '.')) {
+            "" => self.invalid(start, format_args!("a value is expected here, not {}", self.describe_next())),
             "true" => Ok(Kind::Bool(true)),
             "false" => Ok(Kind::Bool(false)),
             "null" if self.grammar == Grammar::Data => Ok(Kind::Null),
-            word => match number(word) {
+            word => match parse_number(word) {
                 Some(number) => Ok(Kind::Number(number)),
                 None if word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+')) => {
                     self.invalid(start, "invalid number; strings and durations need quotes: \"10s\"")
@@ -293,7 +296,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Parses a decimal or hexadecimal number.
-fn number(word: &str) -> Option<Number> {
+fn parse_number(word: &str) -> Option<Number> {
     let unsigned = word.strip_prefix('-').unwrap_or(word);
     let Some(digits) = unsigned.strip_prefix("0x").or_else(|| unsigned.strip_prefix("0X")) else {
         return Number::parse(word);
@@ -303,11 +306,11 @@ fn number(word: &str) -> Option<Number> {
 }
 
 /// An object among values, such as in a list.
-fn object(body: Body) -> Kind {
+fn body_to_object(body: Body) -> Kind {
     let items = body.items.into_iter().map(|item| match item {
         Item::Attribute(attribute) => (attribute.name, attribute.name_span, attribute.value),
         Item::Block(block) => {
-            let value = Expression { span: block.brace, kind: object(block.body) };
+            let value = Expression { span: block.brace, kind: body_to_object(block.body) };
             (block.kind, block.kind_span, value)
         }
     });

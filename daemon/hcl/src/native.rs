@@ -19,7 +19,7 @@ use crate::tree::{
 };
 
 /// Summaries of errors that show a file is meant to be HCL2, so that it does not fall back to HCL1.
-pub const ONLY_HCL2: [&str; 6] = [
+pub const HCL2_ONLY_ERRORS: [&str; 6] = [
     "Attribute redefined",
     "Duplicate object key",
     "Nesting too deep",
@@ -28,12 +28,12 @@ pub const ONLY_HCL2: [&str; 6] = [
     "Unexpected template directive",
 ];
 
-const MISPLACED: &str = "Argument or block definition required";
+const MISPLACED_TOKEN: &str = "Argument or block definition required";
 
 /// Reads a whole file.
 pub fn parse_body(source: &str) -> ParseResult<Body> {
-    let body = parse_structure(source).map_err(|problem| problem.with_invisible_cause(source))?;
-    Lower { source, span_override: None }.body(&body)
+    let body = parse_structure(source).map_err(|problem| problem.with_invisible_char_hint(source))?;
+    Lowerer { source, span_override: None }.body(&body)
 }
 
 fn parse_structure(source: &str) -> ParseResult<structure::Body> {
@@ -47,7 +47,7 @@ fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     match (scanned, parsed) {
         (Ok(()), parsed) => parsed,
         // A misplaced token is reported before a brace that is missing at the end.
-        (Err(_), Err(problem)) if problem.summary == MISPLACED => Err(problem),
+        (Err(_), Err(problem)) if problem.summary == MISPLACED_TOKEN => Err(problem),
         (Err(problem), _) => Err(problem),
     }
 }
@@ -59,13 +59,13 @@ pub fn parse_expression(source: &str, span_override: Option<Span>) -> ParseResul
     scan::scan(source).map_err(relocate)?;
     let expression = parser::parse_expr(source).map_err(|error| {
         let mut problem = syntax_problem(source, &error);
-        if problem.summary == "Invalid syntax" || problem.summary == MISPLACED {
+        if problem.summary == "Invalid syntax" || problem.summary == MISPLACED_TOKEN {
             problem.summary = "Extra characters after expression".into();
             problem.detail = "An expression was read, but what follows does not belong to it.".to_owned();
         }
-        relocate(problem.with_invisible_cause(source))
+        relocate(problem.with_invisible_char_hint(source))
     })?;
-    Lower { source, span_override }.expression(&expression)
+    Lowerer { source, span_override }.expression(&expression)
 }
 
 /// Parses a string that may contain `${…}`, such as a string in a JSON file.
@@ -75,9 +75,9 @@ pub fn parse_template(source: &str, span_override: Span) -> ParseResult<Expressi
     }
     let template = parser::parse_template(source)
         .map_err(|error| override_span(syntax_problem(source, &error), Some(span_override)))?;
-    let lower = Lower { source, span_override: Some(span_override) };
-    let kind = lower.template(&template, template::Form::Quoted)?;
-    Ok(lower.wrap(kind, span_override))
+    let lowerer = Lowerer { source, span_override: Some(span_override) };
+    let kind = lowerer.template(&template, template::Form::Quoted)?;
+    Ok(lowerer.wrap(kind, span_override))
 }
 
 fn override_span(mut problem: Problem, span_override: Option<Span>) -> Problem {
@@ -87,12 +87,12 @@ fn override_span(mut problem: Problem, span_override: Option<Span>) -> Problem {
     problem
 }
 
-struct Lower<'a> {
+struct Lowerer<'a> {
     source: &'a str,
     span_override: Option<Span>,
 }
 
-impl Lower<'_> {
+impl Lowerer<'_> {
     fn span(&self, range: Option<std::ops::Range<usize>>) -> Span {
         self.span_override.unwrap_or_else(|| range.map(Span::from).unwrap_or_default())
     }
@@ -128,7 +128,8 @@ impl Lower<'_> {
         let labels: Vec<Label> = labels.collect();
         let kind_span = self.span(block.ident.span());
         let head_end = labels.last().map_or(kind_span, |label| label.span).end as usize;
-        let brace = self.source.get(head_end..).and_then(|rest| rest.find('{')).map_or(head_end, |at| head_end + at);
+        let brace =
+            self.source.get(head_end..).and_then(|rest| rest.find('{')).map_or(head_end, |offset| head_end + offset);
         let body = self.body(&block.body)?;
         Ok(Block { kind: block.ident.as_str().to_owned(), kind_span, labels, brace: Span::new(brace, brace + 1), body })
     }
@@ -192,7 +193,7 @@ impl Lower<'_> {
                 Kind::Unary(operator, Box::new(self.expression(&operation.expr)?))
             }
             edit::Expression::BinaryOp(operation) => {
-                let operator = binary(*operation.operator.value());
+                let operator = binary_operator(*operation.operator.value());
                 Kind::Binary(
                     operator,
                     Box::new((self.expression(&operation.lhs_expr)?, self.expression(&operation.rhs_expr)?)),
@@ -226,7 +227,7 @@ impl Lower<'_> {
         let name_span = self.span(call.name.name.span());
         let path = call.name.namespace.iter().map(|part| part.as_str()).chain([call.name.name.as_str()]);
         let end = name_span.end as usize;
-        let open = self.source.get(end..).and_then(|rest| rest.find('(')).map_or(end, |at| end + at + 1);
+        let open = self.source.get(end..).and_then(|rest| rest.find('(')).map_or(end, |offset| end + offset + 1);
         let head = self.span_override.unwrap_or(Span { start: name_span.start, end: open as u32 });
         let arguments = self.expressions(call.args.iter())?;
         let name = path.collect::<Vec<_>>().join("::");
@@ -257,11 +258,11 @@ impl Lower<'_> {
                 text: Arc::from(text),
             })));
         }
-        Ok(Kind::Access(Box::new(Access { of: self.expression(&traversal.expr)?, steps })))
+        Ok(Kind::Access(Box::new(Access { base: self.expression(&traversal.expr)?, steps })))
     }
 }
 
-fn binary(operator: BinaryOperator) -> Binary {
+fn binary_operator(operator: BinaryOperator) -> Binary {
     match operator {
         BinaryOperator::Eq => Binary::Equal,
         BinaryOperator::NotEq => Binary::NotEqual,
@@ -281,27 +282,27 @@ fn binary(operator: BinaryOperator) -> Binary {
 
 /// Translates an hcl-rs error into a message for the author of the file.
 fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
-    let mut at = error.location().offset();
+    let mut offset = error.location().offset();
     // At the end of the input, the parser reports the last character instead of the position after it.
-    if at + 1 >= source.len() && error.message().contains("newline") {
-        at = source.len();
+    if offset + 1 >= source.len() && error.message().contains("newline") {
+        offset = source.len();
     }
-    while !source.is_char_boundary(at) {
-        at -= 1;
+    while !source.is_char_boundary(offset) {
+        offset -= 1;
     }
-    let rest = &source[at..];
-    let line_start = source[..at].rfind('\n').map_or(0, |newline| newline + 1);
-    let before = source[line_start..at].trim();
+    let rest = &source[offset..];
+    let line_start = source[..offset].rfind('\n').map_or(0, |newline| newline + 1);
+    let before = source[line_start..offset].trim();
     let next = rest.chars().next();
-    let word = rest.find(|c: char| !(c.is_alphanumeric() || matches!(c, '_' | '-'))).unwrap_or(rest.len());
-    let length = if rest.starts_with("...") { 3 } else { word.max(next.map_or(0, char::len_utf8)) };
-    let span = Span::new(at, at + length);
+    let word_length = rest.find(|c: char| !(c.is_alphanumeric() || matches!(c, '_' | '-'))).unwrap_or(rest.len());
+    let length = if rest.starts_with("...") { 3 } else { word_length.max(next.map_or(0, char::len_utf8)) };
+    let span = Span::new(offset, offset + length);
     let message = error.message();
     if message.contains("nesting depth") || message.contains("chained binary operators") {
         return Problem::new(span, "Nesting too deep", "Blocks, expressions and operators are nested too deep here.");
     }
     if message.contains("redefined attribute") {
-        let name = &rest[..word];
+        let name = &rest[..word_length];
         let detail = format!("The argument {name:?} was already set above. Each argument may be set only once.");
         return Problem::new(span, "Attribute redefined", detail);
     }
@@ -309,8 +310,8 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
         return Problem::new(span, "Duplicate object key", "This key was already set in the same object.");
     }
     if message.contains("escape sequence") || message.contains("unicode") {
-        let backslash = source[..at].rfind('\\').unwrap_or(at);
-        let span = Span::new(backslash, (backslash + 1).max(at));
+        let backslash = source[..offset].rfind('\\').unwrap_or(offset);
+        let span = Span::new(backslash, (backslash + 1).max(offset));
         let detail = "The valid escape sequences are \\n, \\r, \\t, \\\", \\\\, \\uNNNN and \\UNNNNNNNN. Write \\\\ for a \
              backslash.";
         return Problem::new(span, "Invalid escape sequence", detail);
@@ -333,19 +334,23 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
         return match next {
             Some('"') => {
                 let end = rest[1..].find(['"', '\n']).map_or(rest.len(), |end| end + 2);
-                Problem::new(Span::new(at, at + end), "Invalid argument name", "Argument names must not be quoted.")
+                Problem::new(
+                    Span::new(offset, offset + end),
+                    "Invalid argument name",
+                    "Argument names must not be quoted.",
+                )
             }
             _ if rest.starts_with("...") => {
                 let detail = "An argument or block definition is required here.";
-                Problem::new(span, MISPLACED, detail)
-                    .hint("... is a placeholder for omitted lines: replace it with the real ones")
+                Problem::new(span, MISPLACED_TOKEN, detail)
+                    .with_hint("... is a placeholder for omitted lines: replace it with the real ones")
             }
             None => Problem::new(
                 span,
                 "Unexpected end of file",
                 "An argument, a block or a closing brace is required here.",
             ),
-            _ => Problem::new(span, MISPLACED, "An argument or block definition is required here."),
+            _ => Problem::new(span, MISPLACED_TOKEN, "An argument or block definition is required here."),
         };
     }
     if message.contains("newline") || message.contains("\\n") {

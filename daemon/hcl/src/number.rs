@@ -14,7 +14,7 @@ const MAX_BITS: u64 = 2_048;
 /// The maximum number of digits in a literal, and of zeros that its exponent adds.
 const MAX_LITERAL_BYTES: usize = 600;
 /// The digits printed of a non-terminating decimal, equivalent to 512 bits of precision.
-const DIGITS: i64 = 154;
+const SIGNIFICANT_DIGITS: i64 = 154;
 
 /// An exact number.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ impl Number {
             return None;
         }
         let (mantissa, exponent) = match text.find(['e', 'E']) {
-            Some(at) => (&text[..at], text[at + 1..].parse::<i32>().ok()?),
+            Some(index) => (&text[..index], text[index + 1..].parse::<i32>().ok()?),
             None => (text, 0),
         };
         let (negative, digits) = match mantissa.as_bytes().first()? {
@@ -39,16 +39,16 @@ impl Number {
             b'+' => (false, &mantissa[1..]),
             _ => (false, mantissa),
         };
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+        let (integer, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        if whole.len() + fraction.len() == 0
-            || !is_digits(whole)
+        if integer.len() + fraction.len() == 0
+            || !is_digits(integer)
             || !is_digits(fraction)
             || digits.len() > MAX_LITERAL_BYTES
         {
             return None;
         }
-        let mut digits = BigInt::parse_bytes(format!("{whole}{fraction}").as_bytes(), 10)?;
+        let mut digits = BigInt::parse_bytes(format!("{integer}{fraction}").as_bytes(), 10)?;
         if negative {
             digits = -digits;
         }
@@ -156,8 +156,8 @@ impl Number {
             return format!("{sign}{digits}");
         }
         let padded = format!("{digits:0>width$}", width = decimals + 1);
-        let (whole, fraction) = padded.split_at(padded.len() - decimals);
-        format!("{sign}{whole}.{fraction}")
+        let (integer, fraction) = padded.split_at(padded.len() - decimals);
+        format!("{sign}{integer}.{fraction}")
     }
 }
 
@@ -206,9 +206,9 @@ impl fmt::Display for Number {
         if self.is_integer() {
             return write!(f, "{}", self.0.numer());
         }
-        // Enough decimals for `DIGITS` digits, whatever the magnitude (log10(2) is 0.30103).
+        // Enough decimals for `SIGNIFICANT_DIGITS` digits, whatever the magnitude (log10(2) is 0.30103).
         let magnitude = (self.0.numer().bits() as i64 - self.0.denom().bits() as i64) * 30_103 / 100_000;
-        let decimals = (DIGITS - magnitude).clamp(1, 8_000) as usize;
+        let decimals = (SIGNIFICANT_DIGITS - magnitude).clamp(1, 8_000) as usize;
         let text = self.to_fixed(decimals);
         f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
     }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn decimal_text_survives_and_sums_are_exact() {
+    fn decimals_round_trip_and_arithmetic_is_exact() {
         for text in ["0", "7", "-3", "0.5", "-1.25", "9007199254740993", "0.001"] {
             assert_eq!(number(text).to_string(), text);
         }
@@ -236,11 +236,12 @@ mod tests {
     }
 
     #[test]
-    fn fractions_are_in_order() {
-        let part = |a: &str, b: &str| number(a).divide(&number(b)).unwrap();
-        let ascending = [number("-2"), part("-1", "2"), part("1", "-3"), number("0"), part("1", "3"), part("2", "5")];
+    fn fractions_compare_by_value() {
+        let ratio = |a: &str, b: &str| number(a).divide(&number(b)).unwrap();
+        let ascending =
+            [number("-2"), ratio("-1", "2"), ratio("1", "-3"), number("0"), ratio("1", "3"), ratio("2", "5")];
         assert!(ascending.is_sorted_by(|a, b| a < b));
-        assert_eq!(part("2", "6"), part("1", "3"));
+        assert_eq!(ratio("2", "6"), ratio("1", "3"));
         assert!([f64::MAX, f64::MIN_POSITIVE, 5e-324].into_iter().all(|float| Number::from_f64(float).is_some()));
     }
 

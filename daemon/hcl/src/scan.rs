@@ -19,7 +19,7 @@ enum Delimiter {
     /// `{` of a block or object, with where its line begins and where the first word of that line is.
     Brace {
         line_start: usize,
-        first: usize,
+        first_word: usize,
     },
     /// `{` of an object, with how many items it may still have.
     Object {
@@ -39,19 +39,19 @@ enum Delimiter {
 struct Scanner<'a> {
     text: &'a [u8],
     source: &'a str,
-    at: usize,
+    pos: usize,
     open: Vec<(Delimiter, usize)>,
     /// Unclosed `%{ if }` and `%{ for }` directives: nesting depth, keyword and offset.
     directives: Vec<(usize, &'static str, usize)>,
     /// The last non-whitespace byte of code, which distinguishes a block's brace from an object's.
-    last: u8,
+    last_code_byte: u8,
     /// The opening and closing offsets of a block whose closing brace is indented like that of an outer block.
     misindented_block: Option<(usize, usize)>,
     /// A cache for `line`: the line's start, its first word, and the offset up to which newlines were searched.
     line: (usize, usize, usize),
 }
 
-fn blank_end(text: &[u8], start: usize) -> usize {
+fn indent_end(text: &[u8], start: usize) -> usize {
     start + text[start..].iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count()
 }
 
@@ -60,19 +60,19 @@ pub(crate) fn scan(source: &str) -> ParseResult<()> {
     Scanner {
         text: source.as_bytes(),
         source,
-        at: 0,
+        pos: 0,
         open: Vec::new(),
         directives: Vec::new(),
-        last: b'\n',
+        last_code_byte: b'\n',
         misindented_block: None,
-        line: (0, blank_end(source.as_bytes(), 0), 0),
+        line: (0, indent_end(source.as_bytes(), 0), 0),
     }
     .run()
 }
 
 impl Scanner<'_> {
     fn run(&mut self) -> ParseResult<()> {
-        while self.at < self.text.len() {
+        while self.pos < self.text.len() {
             match self.open.last().map(|(delimiter, _)| *delimiter) {
                 Some(Delimiter::Quote) => self.quote()?,
                 Some(Delimiter::Heredoc { tag }) => self.heredoc(tag)?,
@@ -81,21 +81,21 @@ impl Scanner<'_> {
         }
         match self.open.last() {
             None => Ok(()),
-            Some(&(delimiter, at)) => Err(self.unclosed(delimiter, at)),
+            Some(&(delimiter, offset)) => Err(self.unclosed(delimiter, offset)),
         }
     }
 
     fn peek(&self, ahead: usize) -> u8 {
-        self.text.get(self.at + ahead).copied().unwrap_or(0)
+        self.text.get(self.pos + ahead).copied().unwrap_or(0)
     }
 
     fn push(&mut self, delimiter: Delimiter, length: usize) -> ParseResult<()> {
         if self.open.len() >= MAX_DEPTH {
             let detail = format!("Brackets, templates and strings are nested more than {MAX_DEPTH} deep here.");
-            return Err(Problem::new(Span::new(self.at, self.at + length), "Nesting too deep", detail));
+            return Err(Problem::new(Span::new(self.pos, self.pos + length), "Nesting too deep", detail));
         }
-        self.open.push((delimiter, self.at));
-        self.at += length;
+        self.open.push((delimiter, self.pos));
+        self.pos += length;
         Ok(())
     }
 
@@ -104,10 +104,10 @@ impl Scanner<'_> {
         match byte {
             b'#' => self.skip_line(),
             b'/' if self.peek(1) == b'/' => self.skip_line(),
-            b'/' if self.peek(1) == b'*' => match self.source.get(self.at + 2..).and_then(|rest| rest.find("*/")) {
-                Some(length) => self.at += length + 4,
+            b'/' if self.peek(1) == b'*' => match self.source.get(self.pos + 2..).and_then(|rest| rest.find("*/")) {
+                Some(length) => self.pos += length + 4,
                 None => {
-                    let span = Span::new(self.at, self.at + 2);
+                    let span = Span::new(self.pos, self.pos + 2);
                     return Err(Problem::new(
                         span,
                         "Unterminated comment",
@@ -117,37 +117,37 @@ impl Scanner<'_> {
             },
             b'"' => self.push(Delimiter::Quote, 1)?,
             b'<' if self.peek(1) == b'<' => self.heredoc_start()?,
-            b'{' if self.begins_object() => self.push(Delimiter::Object { remaining: MAX_OBJECT_ITEMS }, 1)?,
+            b'{' if self.starts_object() => self.push(Delimiter::Object { remaining: MAX_OBJECT_ITEMS }, 1)?,
             b'{' => {
-                let (line_start, first) = self.line();
-                self.push(Delimiter::Brace { line_start, first }, 1)?;
+                let (line_start, first_word) = self.line();
+                self.push(Delimiter::Brace { line_start, first_word }, 1)?;
             }
             b',' | b'\n' => {
                 self.count_item()?;
-                self.at += 1;
+                self.pos += 1;
             }
             b'(' => self.push(Delimiter::Parenthesis, 1)?,
             b'[' => self.push(Delimiter::Bracket, 1)?,
             b'}' | b')' | b']' => self.close(byte)?,
-            _ => self.at += 1,
+            _ => self.pos += 1,
         }
         if !byte.is_ascii_whitespace() {
-            self.last = byte;
+            self.last_code_byte = byte;
         }
         Ok(())
     }
 
     /// A brace opens a block only inside a block and after a name or label. Any other opens an object.
-    fn begins_object(&self) -> bool {
+    fn starts_object(&self) -> bool {
         let in_block = matches!(self.open.last(), None | Some((Delimiter::Brace { .. }, _)));
-        !in_block || matches!(self.last, b'=' | b'?' | b':' | b'&' | b'|' | b'<' | b'>' | b'!')
+        !in_block || matches!(self.last_code_byte, b'=' | b'?' | b':' | b'&' | b'|' | b'<' | b'>' | b'!')
     }
 
     fn count_item(&mut self) -> ParseResult<()> {
-        if let Some((Delimiter::Object { remaining }, at)) = self.open.last_mut() {
+        if let Some((Delimiter::Object { remaining }, offset)) = self.open.last_mut() {
             if *remaining == 0 {
                 let detail = format!("An object literal may have at most {MAX_OBJECT_ITEMS} lines or items.");
-                return Err(Problem::new(Span::new(*at, *at + 1), "Object too large", detail));
+                return Err(Problem::new(Span::new(*offset, *offset + 1), "Object too large", detail));
             }
             *remaining -= 1;
         }
@@ -156,23 +156,28 @@ impl Scanner<'_> {
 
     /// Returns the offsets of the current line and of its first word. Each byte is searched only once.
     fn line(&mut self) -> (usize, usize) {
-        let (start, first, searched_to) = self.line;
-        let newline =
-            self.text[searched_to..self.at].iter().rposition(|byte| *byte == b'\n').map(|at| searched_to + at + 1);
-        let (start, first) = newline.map_or((start, first), |start| (start, blank_end(self.text, start)));
-        self.line = (start, first, self.at);
-        (start, first)
+        let (start, first_word, searched_to) = self.line;
+        let newline = self.text[searched_to..self.pos]
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map(|offset| searched_to + offset + 1);
+        let (start, first_word) = newline.map_or((start, first_word), |start| (start, indent_end(self.text, start)));
+        self.line = (start, first_word, self.pos);
+        (start, first_word)
     }
 
     fn close(&mut self, byte: u8) -> ParseResult<()> {
-        let span = Span::new(self.at, self.at + 1);
+        let span = Span::new(self.pos, self.pos + 1);
         let closer = byte as char;
-        let (closer_line, closer_first) = self.line();
+        let (closer_line, closer_first_word) = self.line();
         match (self.open.last(), byte) {
-            (Some((Delimiter::Brace { line_start, first }, _)), b'}') => {
-                let starts_line = closer_first == self.at && closer_line != *line_start;
-                if starts_line && closer_first - closer_line < first - line_start && self.misindented_block.is_none() {
-                    self.misindented_block = Some((*first, self.at));
+            (Some((Delimiter::Brace { line_start, first_word }, _)), b'}') => {
+                let starts_line = closer_first_word == self.pos && closer_line != *line_start;
+                if starts_line
+                    && closer_first_word - closer_line < first_word - line_start
+                    && self.misindented_block.is_none()
+                {
+                    self.misindented_block = Some((*first_word, self.pos));
                 }
             }
             (Some((Delimiter::Template | Delimiter::Object { .. }, _)), b'}')
@@ -182,32 +187,32 @@ impl Scanner<'_> {
                 let detail = format!("This {closer} has no matching opening bracket.");
                 return Err(Problem::new(span, "Unexpected closing bracket", detail));
             }
-            (Some((delimiter, at)), _) => {
+            (Some((delimiter, offset)), _) => {
                 let (opener, expected) = match delimiter {
                     Delimiter::Parenthesis => ("(", ')'),
                     Delimiter::Bracket => ("[", ']'),
                     Delimiter::Template => ("${", '}'),
                     _ => ("{", '}'),
                 };
-                let line = self.line_of(*at);
+                let line = self.line_of(*offset);
                 let detail = format!("The {opener} of line {line} must be closed by {expected} before this {closer}.");
                 return Err(Problem::new(span, "Unexpected closing bracket", detail));
             }
         }
         self.open.pop();
-        self.at += 1;
+        self.pos += 1;
         Ok(())
     }
 
-    fn line_of(&self, at: usize) -> usize {
-        self.text[..at].iter().filter(|byte| **byte == b'\n').count() + 1
+    fn line_of(&self, offset: usize) -> usize {
+        self.text[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
     }
 
     fn skip_line(&mut self) {
-        self.at = self.text[self.at..]
+        self.pos = self.text[self.pos..]
             .iter()
             .position(|byte| *byte == b'\n')
-            .map_or(self.text.len(), |length| self.at + length);
+            .map_or(self.text.len(), |length| self.pos + length);
     }
 
     fn quote(&mut self) -> ParseResult<()> {
@@ -215,24 +220,24 @@ impl Scanner<'_> {
         match byte {
             b'"' => {
                 self.end_template()?;
-                self.at += 1;
+                self.pos += 1;
             }
-            b'\\' => self.at += 2,
-            b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.at += 3,
+            b'\\' => self.pos += 2,
+            b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.pos += 3,
             b'$' | b'%' if next == b'{' => self.sequence()?,
             b'\n' => {
-                let opened = self.open.last().map_or(0, |(_, at)| *at);
-                let span = Span::new(opened, self.at);
+                let opened_at = self.open.last().map_or(0, |(_, offset)| *offset);
+                let span = Span::new(opened_at, self.pos);
                 let detail = "A quoted string cannot span lines. Write \\n for a line break, or use a heredoc (<<EOT).";
                 return Err(Problem::new(span, "Invalid multi-line string", detail));
             }
-            _ => self.at += 1,
+            _ => self.pos += 1,
         }
         Ok(())
     }
 
     fn heredoc_start(&mut self) -> ParseResult<()> {
-        let start = self.at + if self.peek(2) == b'-' { 3 } else { 2 };
+        let start = self.pos + if self.peek(2) == b'-' { 3 } else { 2 };
         let length = self.text[start.min(self.text.len())..]
             .iter()
             .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-') || **byte >= 0x80)
@@ -241,27 +246,27 @@ impl Scanner<'_> {
         let rest = self.text.get(end..).unwrap_or_default();
         if length == 0 || !(rest.starts_with(b"\n") || rest.starts_with(b"\r\n")) {
             // This is not a heredoc; the parser will report the error.
-            self.at += 2;
+            self.pos += 2;
             return Ok(());
         }
-        self.push(Delimiter::Heredoc { tag: (start, end) }, end - self.at)?;
+        self.push(Delimiter::Heredoc { tag: (start, end) }, end - self.pos)?;
         self.next_line(start, end)
     }
 
     /// Goes to the start of the next line; leaves the heredoc if that line is its end.
     fn next_line(&mut self, start: usize, end: usize) -> ParseResult<()> {
         self.skip_line();
-        self.at = (self.at + 1).min(self.text.len());
-        let line = &self.text[self.at..];
-        let blank = line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count();
+        self.pos = (self.pos + 1).min(self.text.len());
+        let line = &self.text[self.pos..];
+        let indent = line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count();
         let tag = &self.text[start..end];
-        let after = line.get(blank + tag.len()).copied().unwrap_or(b'\n');
-        if line[blank..].starts_with(tag)
+        let after = line.get(indent + tag.len()).copied().unwrap_or(b'\n');
+        if line[indent..].starts_with(tag)
             && !(after.is_ascii_alphanumeric() || matches!(after, b'_' | b'-') || after >= 0x80)
         {
-            let length = blank + tag.len();
+            let length = indent + tag.len();
             self.end_template()?;
-            self.at += length;
+            self.pos += length;
         }
         Ok(())
     }
@@ -269,22 +274,29 @@ impl Scanner<'_> {
     /// Scans `${` or `%{`. A directive is tracked until its closing directive.
     fn sequence(&mut self) -> ParseResult<()> {
         if self.peek(0) == b'%' {
-            let rest = self.source.get(self.at + 2..).unwrap_or_default();
+            let rest = self.source.get(self.pos + 2..).unwrap_or_default();
             let rest = rest.strip_prefix('~').unwrap_or(rest).trim_start();
-            let word = &rest[..rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len())];
+            let keyword = &rest[..rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len())];
             let depth = self.open.len();
-            let opening_keyword = match word {
+            let opening_keyword = match keyword {
                 "if" => return self.directive("if"),
                 "for" => return self.directive("for"),
                 "endif" => Some("if"),
                 "endfor" => Some("for"),
                 _ => None,
             };
-            if let Some(begin) = opening_keyword {
-                let last = self.directives.last().filter(|(at, known, _)| *at == depth && *known == begin);
+            if let Some(opener) = opening_keyword {
+                let last = self
+                    .directives
+                    .last()
+                    .filter(|(offset, open_keyword, _)| *offset == depth && *open_keyword == opener);
                 if last.is_none() {
-                    let detail = format!("This %{{ {word} }} has no matching %{{ {begin} }}.");
-                    return Err(Problem::new(Span::new(self.at, self.at + 2), "Unexpected template directive", detail));
+                    let detail = format!("This %{{ {keyword} }} has no matching %{{ {opener} }}.");
+                    return Err(Problem::new(
+                        Span::new(self.pos, self.pos + 2),
+                        "Unexpected template directive",
+                        detail,
+                    ));
                 }
                 self.directives.pop();
             }
@@ -292,22 +304,22 @@ impl Scanner<'_> {
         self.push(Delimiter::Template, 2)
     }
 
-    fn directive(&mut self, word: &'static str) -> ParseResult<()> {
-        self.directives.push((self.open.len(), word, self.at));
+    fn directive(&mut self, keyword: &'static str) -> ParseResult<()> {
+        self.directives.push((self.open.len(), keyword, self.pos));
         if self.directives.len() > MAX_DEPTH {
             let detail = format!("Template directives are nested more than {MAX_DEPTH} deep here.");
-            return Err(Problem::new(Span::new(self.at, self.at + 2), "Nesting too deep", detail));
+            return Err(Problem::new(Span::new(self.pos, self.pos + 2), "Nesting too deep", detail));
         }
         self.push(Delimiter::Template, 2)
     }
 
     /// Leaves a string or heredoc.
     fn end_template(&mut self) -> ParseResult<()> {
-        if let Some((depth, word, at)) = self.directives.last()
+        if let Some((depth, keyword, offset)) = self.directives.last()
             && *depth == self.open.len()
         {
-            let detail = format!("This %{{ {word} }} has no %{{ end{word} }} before the end of its string.");
-            return Err(Problem::new(Span::new(*at, at + 2), "Unclosed template directive", detail));
+            let detail = format!("This %{{ {keyword} }} has no %{{ end{keyword} }} before the end of its string.");
+            return Err(Problem::new(Span::new(*offset, offset + 2), "Unclosed template directive", detail));
         }
         self.open.pop();
         Ok(())
@@ -317,16 +329,16 @@ impl Scanner<'_> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
             b'\n' => self.next_line(start, end)?,
-            b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.at += 3,
+            b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.pos += 3,
             b'$' | b'%' if next == b'{' => self.sequence()?,
-            _ => self.at += 1,
+            _ => self.pos += 1,
         }
         Ok(())
     }
 
-    fn unclosed(&self, delimiter: Delimiter, at: usize) -> Problem {
+    fn unclosed(&self, delimiter: Delimiter, offset: usize) -> Problem {
         let end = self.text.len();
-        let line = self.line_of(at);
+        let line = self.line_of(offset);
         match delimiter {
             Delimiter::Quote => {
                 let detail = format!(
@@ -337,42 +349,42 @@ impl Scanner<'_> {
             Delimiter::Heredoc { tag: (start, tag_end) } => {
                 let tag = self.source.get(start..tag_end).unwrap_or_default();
                 let detail = format!("This heredoc is not terminated: it needs a line that contains only {tag}.");
-                Problem::new(Span::new(at, tag_end), "Unterminated template string", detail)
+                Problem::new(Span::new(offset, tag_end), "Unterminated template string", detail)
             }
             Delimiter::Template => {
                 let detail = "There is no closing brace for this template sequence before the end of the file.";
-                Problem::new(Span::new(at, at + 2), "Unclosed template interpolation sequence", detail)
+                Problem::new(Span::new(offset, offset + 2), "Unclosed template interpolation sequence", detail)
             }
             Delimiter::Parenthesis => Problem::new(
-                Span::new(at, at + 1),
+                Span::new(offset, offset + 1),
                 "Unclosed parenthesis",
                 "There is no closing parenthesis for this before the end of the file.",
             ),
             Delimiter::Bracket => Problem::new(
-                Span::new(at, at + 1),
+                Span::new(offset, offset + 1),
                 "Unclosed bracket",
                 "There is no closing bracket for this list before the end of the file.",
             ),
             Delimiter::Object { .. } => {
                 let detail = "There is no closing brace for this object before the end of the file.";
-                Problem::new(Span::new(at, at + 1), "Unclosed object", detail)
+                Problem::new(Span::new(offset, offset + 1), "Unclosed object", detail)
             }
             Delimiter::Brace { .. } => {
                 let detail = "There is no closing brace for this block before the end of the file.";
-                let problem = Problem::new(Span::new(at, at + 1), UNCLOSED_BLOCK, detail);
+                let problem = Problem::new(Span::new(offset, offset + 1), UNCLOSED_BLOCK, detail);
                 match self.misindented_block {
-                    Some((first, closer)) => {
+                    Some((first_word, closer)) => {
                         let head = self
                             .source
-                            .get(first..)
+                            .get(first_word..)
                             .and_then(|rest| rest.lines().next())
                             .unwrap_or_default()
                             .trim_end();
                         let head: String = head.trim_end_matches('{').trim_end().chars().take(60).collect();
-                        problem.hint(format!(
+                        problem.with_hint(format!(
                             "the missing brace is probably that of `{head}` in line {}: the brace in line {} is \
                              indented for an outer block",
-                            self.line_of(first),
+                            self.line_of(first_word),
                             self.line_of(closer)
                         ))
                     }

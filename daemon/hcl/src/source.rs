@@ -53,10 +53,10 @@ impl Lines {
             lines.starts.push(start as u32);
             if line.len() > CHECKPOINT_INTERVAL {
                 let mut next = CHECKPOINT_INTERVAL;
-                for (column, (at, _)) in line.grapheme_indices(true).enumerate() {
-                    if at >= next {
-                        lines.checkpoints.push(((start + at) as u32, column as u32));
-                        next = at + CHECKPOINT_INTERVAL;
+                for (column, (byte_offset, _)) in line.grapheme_indices(true).enumerate() {
+                    if byte_offset >= next {
+                        lines.checkpoints.push(((start + byte_offset) as u32, column as u32));
+                        next = byte_offset + CHECKPOINT_INTERVAL;
                     }
                 }
             }
@@ -80,19 +80,19 @@ impl<'a> File<'a> {
 
     /// Line and column of a byte offset.
     pub fn position(&self, offset: u32) -> (usize, usize) {
-        let offset = self.floor(offset);
+        let offset = self.floor_char_boundary(offset);
         let Lines { starts, checkpoints } = self.lines();
         let line = starts.partition_point(|start| *start as usize <= offset);
         let start = starts.get(line.wrapping_sub(1)).map_or(0, |start| *start as usize);
         let checkpoint = checkpoints
-            .partition_point(|(at, _)| *at as usize <= offset)
+            .partition_point(|(byte_offset, _)| *byte_offset as usize <= offset)
             .checked_sub(1)
             .and_then(|index| checkpoints.get(index));
-        let (from, before) = match checkpoint {
-            Some((at, column)) if *at as usize > start => (*at as usize, *column as usize),
+        let (scan_start, columns_before) = match checkpoint {
+            Some((byte_offset, column)) if *byte_offset as usize > start => (*byte_offset as usize, *column as usize),
             _ => (start, 0),
         };
-        (line, before + self.text.get(from..offset).unwrap_or_default().graphemes(true).count() + 1)
+        (line, columns_before + self.text.get(scan_start..offset).unwrap_or_default().graphemes(true).count() + 1)
     }
 
     /// The text of a line, without its end.
@@ -117,7 +117,7 @@ impl<'a> File<'a> {
         }
     }
 
-    fn floor(&self, offset: u32) -> usize {
+    fn floor_char_boundary(&self, offset: u32) -> usize {
         let mut offset = (offset as usize).min(self.text.len());
         while !self.text.is_char_boundary(offset) {
             offset -= 1;

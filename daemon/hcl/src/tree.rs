@@ -88,7 +88,7 @@ pub struct Reference {
 /// A traversal applied to the result of an expression.
 #[derive(Debug)]
 pub struct Access {
-    pub of: Expression,
+    pub base: Expression,
     pub steps: Vec<Step>,
 }
 

@@ -50,9 +50,9 @@ pub struct AgentInfo {
 
 /// The operations that the agent binary provides to the API.
 #[async_trait]
-pub trait Control: Send + Sync {
+pub trait AgentHandle: Send + Sync {
     /// The effective configuration without secrets, the member and the statistics of this agent.
-    fn describe(&self) -> AgentSelf;
+    fn agent_self(&self) -> AgentSelf;
     /// The servers that this agent knows.
     fn members(&self) -> Vec<AgentMember>;
     /// All hosts of the region that this agent knows.
@@ -97,15 +97,15 @@ pub struct App {
     /// Static facts about the agent.
     pub info: Arc<AgentInfo>,
     /// Operations provided by the agent binary.
-    pub control: Arc<dyn Control>,
+    pub control: Arc<dyn AgentHandle>,
     /// Cached responses.
     pub cache: Arc<Cache>,
     /// Resolves tokens.
-    pub access: Arc<Authorizer>,
+    pub authorizer: Arc<Authorizer>,
     /// Forwards requests to other agents. Without it, every request is served locally.
     pub forwarder: Option<Arc<dyn Forwarder>>,
     /// Idle connections to other agents.
-    pub idle: Arc<ConnectionPool>,
+    pub connection_pool: Arc<ConnectionPool>,
 }
 
 impl App {
@@ -140,6 +140,6 @@ impl App {
     /// The caller to pass to server endpoints. The route's access rule has already been enforced.
     pub fn caller(&self, req: &ApiRequest) -> Result<Caller, ApiError> {
         self.check_region(req.text("region"))?;
-        Ok(Caller::with_token(authorize::secret(&req.headers)))
+        Ok(Caller::with_token(authorize::token_from_headers(&req.headers)))
     }
 }

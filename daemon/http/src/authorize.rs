@@ -14,7 +14,7 @@ use nomadd_acl::{Acl, Capability};
 use nomadd_model::{Grant, Redacted, Text};
 pub use resolve::Authorizer;
 pub(crate) use resolve::resolve;
-pub(crate) use stream::Guard;
+pub(crate) use stream::PermissionGuard;
 
 use crate::app::App;
 use crate::error::ApiError;
@@ -30,7 +30,7 @@ pub struct Authorization {
     pub acl: Arc<Acl>,
     /// Equal only for callers with the same rules, who may share cached responses. 0 while ACLs are off.
     pub cache_key: u64,
-    secret: Redacted<String>,
+    secret_id: Redacted<String>,
 }
 
 /// The caller while ACLs are off.
@@ -92,7 +92,7 @@ impl Scope {
 }
 
 /// The token of a request; empty if it has none.
-pub(crate) fn secret(headers: &HeaderMap) -> &str {
+pub(crate) fn token_from_headers(headers: &HeaderMap) -> &str {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty());
     let bearer = || text("Authorization")?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     text("X-Nomad-Token").or_else(|| bearer().map(|(_, token)| token)).unwrap_or_default().trim()
@@ -104,8 +104,8 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
         return Ok(UNRESTRICTED.clone());
     }
     let grant = resolve(app, secret).await?;
-    let (cache_key, acl) = app.access.rules.get_with_id(&grant);
-    Ok(Authorization { grant, acl, cache_key, secret: Redacted(secret.to_owned()) })
+    let (cache_key, acl) = app.authorizer.rules.get_with_id(&grant);
+    Ok(Authorization { grant, acl, cache_key, secret_id: Redacted(secret.to_owned()) })
 }
 
 /// Enforces a rule and stores the authorization in the request. `name` is the first capture of the path. Returns a
@@ -115,29 +115,31 @@ pub(crate) async fn enforce(
     req: &mut ApiRequest,
     rule: Access,
     name: &str,
-) -> Result<Option<Guard>, ApiError> {
+) -> Result<Option<PermissionGuard>, ApiError> {
     req.rule = rule;
     if app.info.acl_enabled && matches!(rule, Access::Public | Access::Exec) {
         return Ok(None);
     }
-    req.access = authenticate(app, secret(&req.headers)).await?;
+    req.authorization = authenticate(app, token_from_headers(&req.headers)).await?;
     if !app.info.acl_enabled {
         return Ok(None);
     }
     let subject = match rule {
-        _ if req.access.acl.is_management() => Subject::default(),
-        Access::Of(Object::Allocation, [Capability::ReadJob]) if caller_node_runs_job(app, &req.access, name) => {
+        _ if req.authorization.acl.is_management() => Subject::default(),
+        Access::OnObject(Object::Allocation, [Capability::ReadJob])
+            if caller_node_runs_job(app, &req.authorization, name) =>
+        {
             return Ok(None);
         }
-        Access::Of(object, capabilities) => {
-            decide(Access::InBody(capabilities), &Subject::default(), &req.access)?;
+        Access::OnObject(object, capabilities) => {
+            decide(Access::InBody(capabilities), &Subject::default(), &req.authorization)?;
             subject_of(app, object, name)?
         }
         Access::AllocationData => subject_of(app, Object::Allocation, name)?,
         _ => Subject { namespace: req.namespace(), name: name.into(), ..Subject::default() },
     };
-    decide(rule, &subject, &req.access)?;
-    Ok(Some(Guard::new(app, rule, subject, &req.access)))
+    decide(rule, &subject, &req.authorization)?;
+    Ok(Some(PermissionGuard::new(app, rule, subject, &req.authorization)))
 }
 
 /// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
@@ -148,7 +150,7 @@ fn caller_node_runs_job(app: &App, caller: &Authorization, id: &str) -> bool {
     state.allocation(id).is_some_and(|requested| {
         state
             .allocations_by_node(node)
-            .any(|local| (&local.namespace, &local.job_id) == (&requested.namespace, &requested.job_id))
+            .any(|allocation| (&allocation.namespace, &allocation.job_id) == (&requested.namespace, &requested.job_id))
     })
 }
 
@@ -181,9 +183,14 @@ fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, ApiError> 
 }
 
 /// Authorizes `alloc exec` in a task on this node. Without file system isolation, it also needs `alloc-node-exec`.
-pub(crate) async fn exec(app: &App, secret: &str, id: &str, task: &str) -> Result<Option<Guard>, ApiError> {
+pub(crate) async fn authorize_exec(
+    app: &App,
+    secret: &str,
+    id: &str,
+    task: &str,
+) -> Result<Option<PermissionGuard>, ApiError> {
     const EXEC: AnyOf = &[Capability::AllocExec];
-    const ISOLATED: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];
+    const ISOLATED_DRIVERS: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];
     if !app.info.acl_enabled {
         return Ok(None);
     }
@@ -193,8 +200,8 @@ pub(crate) async fn exec(app: &App, secret: &str, id: &str, task: &str) -> Resul
     caller.require(&subject.namespace, EXEC)?;
     let assigned = app.client()?.allocation(id.parse().unwrap_or_default());
     let task = assigned.as_ref().and_then(|found| found.job.as_ref()?.group(&found.allocation.task_group)?.task(task));
-    if task.is_none_or(|task| !ISOLATED.contains(&task.driver.as_str())) {
+    if task.is_none_or(|task| !ISOLATED_DRIVERS.contains(&task.driver.as_str())) {
         caller.require(&subject.namespace, &[Capability::AllocNodeExec])?;
     }
-    Ok(Some(Guard::new(app, Access::Exec, subject, &caller)))
+    Ok(Some(PermissionGuard::new(app, Access::Exec, subject, &caller)))
 }

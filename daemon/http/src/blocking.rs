@@ -26,8 +26,8 @@ pub async fn query<T>(
     keys: &[WatchKey],
     read: impl Fn(&Arc<State>) -> Result<(u64, T), ApiError>,
 ) -> Result<(Meta, T), ApiError> {
-    let min_index = req.index()?;
-    let wait = req.wait()?;
+    let min_index = req.min_index()?;
+    let wait = req.wait_time()?;
     app.check_region(req.text("region"))?;
     let server = app.server()?;
     let meta = |index: u64| Meta::new(server, req, index);
@@ -35,7 +35,7 @@ pub async fn query<T>(
         let state = server.state();
         let (index, value) = read(&state)?;
         // Restored data counts as new, whenever it was written.
-        Ok::<_, ApiError>((index.max(state.oldest_table_index()), value))
+        Ok::<_, ApiError>((index.max(state.min_table_index()), value))
     };
     if min_index == 0 {
         let (index, value) = read()?;
@@ -59,14 +59,14 @@ pub async fn query<T>(
 /// Like [`query`], for an expensive read: it runs on a blocking pool, and bursts of changes are coalesced.
 ///
 /// `tables` are the tables that the read depends on. The result includes the state that it was read from.
-pub async fn long_query<T: Send + 'static>(
+pub async fn scan_query<T: Send + 'static>(
     app: &App,
     req: &ApiRequest,
     tables: &'static [Table],
     read: impl Fn(&State) -> Result<(u64, T), ApiError> + Send + Sync + 'static,
 ) -> Result<(Meta, Arc<State>, T), ApiError> {
-    let min_index = req.index()?;
-    let wait = req.wait()?;
+    let min_index = req.min_index()?;
+    let wait = req.wait_time()?;
     app.check_region(req.text("region"))?;
     let server = app.server()?;
     let deadline = deadline(app, req, wait);
@@ -83,7 +83,7 @@ pub async fn long_query<T: Send + 'static>(
         };
         let (state, index, value) = app.cache.scan_pool.run(scan).await.map_err(ApiError::internal)??;
         // Restored data counts as new, whenever it was written.
-        let index = index.max(state.oldest_table_index());
+        let index = index.max(state.min_table_index());
         if min_index == 0 || index > min_index || Instant::now() >= deadline {
             return Ok((Meta::new(server, req, index), state, value));
         }
@@ -109,9 +109,13 @@ fn deadline(app: &App, req: &ApiRequest, wait: Duration) -> Instant {
 /// state.
 ///
 /// With many watchers, wake-ups are throttled into rounds.
-pub async fn changed(app: &App, req: &ApiRequest, tables: &'static [Table]) -> Result<(Meta, Arc<State>), ApiError> {
-    let min_index = req.index()?;
-    let wait = req.wait()?;
+pub async fn wait_for_change(
+    app: &App,
+    req: &ApiRequest,
+    tables: &'static [Table],
+) -> Result<(Meta, Arc<State>), ApiError> {
+    let min_index = req.min_index()?;
+    let wait = req.wait_time()?;
     app.check_region(req.text("region"))?;
     let server = app.server()?;
     let meta = |index: u64| Meta::new(server, req, index);
@@ -137,7 +141,7 @@ pub fn max_index(state: &State, tables: &[Table]) -> u64 {
 
 /// Waits until a table is newer than `min_index` and the throttle lets this watcher respond, or until the deadline.
 async fn wait_for_round(server: &Server, cache: &Cache, tables: &[Table], min_index: u64, deadline: Instant) {
-    let throttle = cache.throttle.join();
+    let throttle = cache.throttle.register();
     loop {
         let watcher = server.watch(tables.iter().copied().map(WatchKey::Table));
         let timed_out = Instant::now() >= deadline;
@@ -145,10 +149,10 @@ async fn wait_for_round(server: &Server, cache: &Cache, tables: &[Table], min_in
             return;
         }
         if max_index(&server.state(), tables) > min_index {
-            let Some(next) = throttle.next_round() else { return };
+            let Some(next_round) = throttle.next_round() else { return };
             // Changes need not wake this watcher before its round.
             drop(watcher);
-            tokio::time::sleep_until(next.min(deadline)).await;
+            tokio::time::sleep_until(next_round.min(deadline)).await;
             continue;
         }
         // After a timeout, the next iteration returns.
@@ -166,15 +170,18 @@ pub async fn list(
     tables: &'static [Table],
     build: impl FnOnce(&State) -> Result<CachedBody, ApiError>,
 ) -> ApiResult {
-    let (mut meta, state) = changed(app, req, tables).await?;
-    let body = app.cache.get(&key(name, req.access.cache_key, &req.parameters), meta.index, || build(&state))?;
-    meta.next_token = body.next;
-    response::read_bytes(&meta, body.bytes)
+    let (mut meta, state) = wait_for_change(app, req, tables).await?;
+    let body =
+        app.cache.get_or_build(&cache_key(name, req.authorization.cache_key, &req.parameters), meta.index, || {
+            build(&state)
+        })?;
+    meta.next_token = body.next_token;
+    response::for_read_bytes(&meta, body.bytes)
 }
 
 /// The cache key: the list's name, the caller's ACL rules, and the parameters except those that control blocking.
 /// Values are quoted, so that none can imitate another parameter.
-pub fn key(name: &str, acl_key: u64, parameters: &[(String, String)]) -> String {
+pub fn cache_key(name: &str, acl_key: u64, parameters: &[(String, String)]) -> String {
     let is_blocking_parameter = |name: &str| matches!(name, "index" | "wait" | "stale" | "region" | "consistent");
     let relevant: Vec<_> = parameters.iter().filter(|(name, _)| !is_blocking_parameter(name)).collect();
     format!("{name} {acl_key} {relevant:?}")
@@ -183,9 +190,9 @@ pub fn key(name: &str, acl_key: u64, parameters: &[(String, String)]) -> String 
 /// Serializes a page for the cache.
 pub fn serialize_page<T: serde::Serialize>(
     req: &ApiRequest,
-    (page, next): (Vec<T>, Option<String>),
+    (page, next_token): (Vec<T>, Option<String>),
 ) -> Result<CachedBody, ApiError> {
-    Ok(CachedBody { bytes: response::bytes(req, &page)?.into(), next })
+    Ok(CachedBody { bytes: response::serialize_for_request(req, &page)?.into(), next_token })
 }
 
 #[cfg(test)]
@@ -195,8 +202,8 @@ mod tests {
 
     #[test]
     fn only_identical_requests_share_a_cache_key() {
-        let key = |query: &str| key("jobs", 0, &parameters(query).unwrap());
-        assert_eq!(key("prefix=a&index=7&wait=5s"), key("prefix=a"));
-        assert_ne!(key("namespace=a%26prefix%3Db"), key("namespace=a&prefix=b"));
+        let key_for = |query: &str| cache_key("jobs", 0, &parameters(query).unwrap());
+        assert_eq!(key_for("prefix=a&index=7&wait=5s"), key_for("prefix=a"));
+        assert_ne!(key_for("namespace=a%26prefix%3Db"), key_for("namespace=a&prefix=b"));
     }
 }

@@ -34,7 +34,7 @@ pub struct CachedBody {
     /// The JSON.
     pub bytes: Bytes,
     /// The token of the next page.
-    pub next: Option<String>,
+    pub next_token: Option<String>,
 }
 
 impl Cacheable for CachedBody {
@@ -73,7 +73,7 @@ impl Default for Cache {
             allocations: IndexedCache::default(),
             statuses: IndexedCache::default(),
             throttle: WatchThrottle::default(),
-            scan_pool: Pool::threads(SCAN_THREADS),
+            scan_pool: Pool::with_threads(SCAN_THREADS),
         }
     }
 }
@@ -84,13 +84,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Cache {
     /// Returns the body for `key` at `index`, building it with `build` on a miss.
-    pub fn get<E>(
+    pub fn get_or_build<E>(
         &self,
         key: &str,
         index: u64,
         build: impl FnOnce() -> Result<CachedBody, E>,
     ) -> Result<CachedBody, E> {
-        self.bodies.get(key, index, |_| build())
+        self.bodies.get_or_build(key, index, |_| build())
     }
 }
 
@@ -103,7 +103,12 @@ impl<T> Default for IndexedCache<T> {
 impl<T: Cacheable> IndexedCache<T> {
     /// Returns the value for `key` at `index`. On a miss, `build` builds it and receives the value cached for another
     /// index, if any.
-    pub(crate) fn get<E>(&self, key: &str, index: u64, build: impl FnOnce(Option<&T>) -> Result<T, E>) -> Result<T, E> {
+    pub(crate) fn get_or_build<E>(
+        &self,
+        key: &str,
+        index: u64,
+        build: impl FnOnce(Option<&T>) -> Result<T, E>,
+    ) -> Result<T, E> {
         if key.len() > MAX_KEY_BYTES {
             return build(None);
         }
@@ -155,8 +160,8 @@ mod tests {
 
     use super::*;
 
-    fn made(text: &str) -> Result<CachedBody, Infallible> {
-        Ok(CachedBody { bytes: Bytes::copy_from_slice(text.as_bytes()), next: None })
+    fn body_of(text: &str) -> Result<CachedBody, Infallible> {
+        Ok(CachedBody { bytes: Bytes::copy_from_slice(text.as_bytes()), next_token: None })
     }
 
     #[test]
@@ -167,11 +172,11 @@ mod tests {
             for _ in 0..8 {
                 scope.spawn(|| {
                     barrier.wait();
-                    let make = || {
+                    let build = || {
                         count.fetch_add(1, Ordering::Relaxed);
-                        made("[]")
+                        body_of("[]")
                     };
-                    assert_eq!(cache.get("jobs", 7, make).unwrap().bytes, "[]");
+                    assert_eq!(cache.get_or_build("jobs", 7, build).unwrap().bytes, "[]");
                 });
             }
         });
@@ -181,10 +186,10 @@ mod tests {
     #[test]
     fn an_entry_for_another_index_is_never_returned() {
         let cache = Cache::default();
-        assert_eq!(cache.get("jobs", 7, || made("seven")).unwrap().bytes, "seven");
-        assert_eq!(cache.get("jobs", 8, || made("eight")).unwrap().bytes, "eight");
-        assert_eq!(cache.get("jobs", 7, || made("again")).unwrap().bytes, "again");
-        assert_eq!(cache.get("jobs", 8, || made("wrong")).unwrap().bytes, "eight");
+        assert_eq!(cache.get_or_build("jobs", 7, || body_of("seven")).unwrap().bytes, "seven");
+        assert_eq!(cache.get_or_build("jobs", 8, || body_of("eight")).unwrap().bytes, "eight");
+        assert_eq!(cache.get_or_build("jobs", 7, || body_of("again")).unwrap().bytes, "again");
+        assert_eq!(cache.get_or_build("jobs", 8, || body_of("wrong")).unwrap().bytes, "eight");
     }
 
     #[test]
@@ -192,10 +197,10 @@ mod tests {
         let cache = Cache::default();
         let large = "x".repeat(3 << 20);
         for number in 0..20 {
-            cache.get(&format!("list {number}"), 1, || made(&large)).unwrap();
+            cache.get_or_build(&format!("list {number}"), 1, || body_of(&large)).unwrap();
         }
         let slots = lock(&cache.bodies.slots);
-        let cached: usize = slots.values().map(|slot| lock(slot).as_ref().map_or(0, |(_, made)| made.size())).sum();
+        let cached: usize = slots.values().map(|slot| lock(slot).as_ref().map_or(0, |(_, body)| body.size())).sum();
         assert!(cached <= CachedBody::MAX_TOTAL_BYTES, "{cached} bytes");
     }
 }

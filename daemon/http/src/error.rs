@@ -37,11 +37,11 @@ impl ApiError {
         Self::not_found(format!("Unknown allocation {id:?}"))
     }
     /// 405: the method is not supported.
-    pub fn method() -> Self {
+    pub fn method_not_allowed() -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "Invalid method")
     }
     /// 404 with an empty body: no such path.
-    pub fn no_path() -> Self {
+    pub fn unknown_path() -> Self {
         Self::new(StatusCode::NOT_FOUND, "")
     }
     /// 500, which Nomad returns for most errors, including malformed IDs.
@@ -78,7 +78,7 @@ impl ApiError {
             .headers_mut()
             .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain; charset=utf-8"));
         if let Some(meta) = &self.meta {
-            response::put_meta(&mut response, meta);
+            response::set_meta_headers(&mut response, meta);
         }
         response
     }

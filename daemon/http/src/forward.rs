@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::app::App;
 use crate::error::ApiError;
-use crate::request::{ApiRequest, asks_for_stale, unescape};
+use crate::request::{ApiRequest, enables_stale, unescape};
 use crate::response::ApiResult;
 use crate::route;
 pub use crate::target::AgentRole;
@@ -46,7 +46,7 @@ const MAX_IDLE_CONNECTIONS: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Peer {
     /// The target resolved to this agent.
-    Here,
+    Local,
     /// A server, by `HOST:PORT` of its RPC port.
     Server(String),
     /// A server of another region: the region's name, and `HOST:PORT` of the server's RPC port.
@@ -63,7 +63,7 @@ pub enum ForwardError {
     NoLeader,
     /// The servers have no leader, and this agent knows the cause.
     #[error("No cluster leader: {0}")]
-    NoLeaderBecause(String),
+    NoLeaderWithReason(String),
     /// This agent's server is not participating in Raft and so knows no leader. The other servers may have one.
     #[error("server {name} is unavailable; use -address to send the request to another server: {reason}")]
     Unavailable {
@@ -92,7 +92,7 @@ pub enum ForwardError {
 impl ForwardError {
     /// Whether a retry may succeed.
     fn is_retryable(&self) -> bool {
-        matches!(self, Self::NoLeader | Self::NoLeaderBecause(_) | Self::Unavailable { .. } | Self::Unreachable(_))
+        matches!(self, Self::NoLeader | Self::NoLeaderWithReason(_) | Self::Unavailable { .. } | Self::Unreachable(_))
     }
 }
 
@@ -126,8 +126,8 @@ impl ConnectionPool {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let senders = idle.get_mut(peer)?;
         senders.retain(|sender| !sender.is_closed());
-        let at = senders.iter().position(SendRequest::is_ready)?;
-        Some(senders.swap_remove(at))
+        let index = senders.iter().position(SendRequest::is_ready)?;
+        Some(senders.swap_remove(index))
     }
     fn put(&self, peer: &Peer, sender: SendRequest<Body>) {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -144,30 +144,30 @@ impl ConnectionPool {
 }
 
 /// The outcome of forwarding.
-pub(crate) enum Routed {
+pub(crate) enum Dispatched {
     /// This agent must serve the request.
-    Here(Request<Body>),
+    Local(Request<Body>),
     /// Another agent responded.
     Forwarded(Response<Body>),
 }
 
 /// Forwards a request, unless this agent serves it.
-pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<Routed, ApiError> {
-    let Some(forwarder) = &app.forwarder else { return Ok(Routed::Here(request)) };
+pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<Dispatched, ApiError> {
+    let Some(forwarder) = &app.forwarder else { return Ok(Dispatched::Local(request)) };
     let query = request.uri().query().unwrap_or_default();
-    let hops = hops(request.headers());
+    let hops = hop_count(request.headers());
     let (region, server) = (decoded_parameter(query, "region"), decoded_parameter(query, "server_id"));
     let info = RequestInfo {
         method: request.method(),
         path: request.uri().path(),
         region: &region,
-        stale: parameter(query, "stale").is_some_and(asks_for_stale),
+        stale: parameter(query, "stale").is_some_and(enables_stale),
         node_ref: node_ref(app, request.uri().path(), query),
         server: &server,
         hops,
     };
     let destination = match choose_target(&info, forwarder.role(), &app.info.region) {
-        Target::Here => return Ok(Routed::Here(request)),
+        Target::Local => return Ok(Dispatched::Local(request)),
         Target::AfterReadIndex => return after_read_index(forwarder, request).await,
         Target::Leader => Destination::Leader,
         Target::AnyServer => Destination::AnyServer,
@@ -192,11 +192,11 @@ enum Destination {
     Region(String),
 }
 
-async fn after_read_index(forwarder: &Arc<dyn Forwarder>, request: Request<Body>) -> Result<Routed, ApiError> {
+async fn after_read_index(forwarder: &Arc<dyn Forwarder>, request: Request<Body>) -> Result<Dispatched, ApiError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match forwarder.catch_up().await {
-            Ok(()) => return Ok(Routed::Here(request)),
+            Ok(()) => return Ok(Dispatched::Local(request)),
             Err(reason) if reason.is_retryable() && Instant::now() < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await
             }
@@ -212,20 +212,20 @@ pub(crate) async fn to_region(app: &App, region: String, req: ApiRequest, body: 
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, req.uri, req.headers);
     // The hop count restarts: the request is local to that region, so it cannot loop back.
     match deliver(app, forwarder, &Destination::Region(region), request, 0).await? {
-        Routed::Forwarded(response) => Ok(response),
-        Routed::Here(_) => Err(ApiError::internal(ForwardError::NoRegion)),
+        Dispatched::Forwarded(response) => Ok(response),
+        Dispatched::Local(_) => Err(ApiError::internal(ForwardError::NoRegion)),
     }
 }
 
 /// Forwards a request to a node that is named only in its body.
 pub(crate) async fn to_node(app: &App, id: NodeId, req: ApiRequest, body: Bytes) -> ApiResult {
     let separator = if req.uri.query().is_some() { '&' } else { '?' };
-    let address: Uri = format!("{}{separator}node_id={id}", req.uri).parse().map_err(|_| ApiError::no_path())?;
+    let address: Uri = format!("{}{separator}node_id={id}", req.uri).parse().map_err(|_| ApiError::unknown_path())?;
     let mut request = Request::new(Body::from(body));
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, address, req.headers);
     match dispatch(app, request).await? {
-        Routed::Forwarded(response) => Ok(response),
-        Routed::Here(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
+        Dispatched::Forwarded(response) => Ok(response),
+        Dispatched::Local(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
     }
 }
 
@@ -237,9 +237,9 @@ async fn deliver(
     destination: &Destination,
     mut request: Request<Body>,
     hops: u8,
-) -> Result<Routed, ApiError> {
-    let client_upgrade = prepare(&mut request, hops);
-    let mut resend = copy_of_read(&request).filter(|_| client_upgrade.is_none());
+) -> Result<Dispatched, ApiError> {
+    let client_upgrade = prepare_for_forwarding(&mut request, hops);
+    let mut resend = clone_if_safe(&request).filter(|_| client_upgrade.is_none());
     let mut deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let peer = match destination {
@@ -250,23 +250,23 @@ async fn deliver(
             Destination::Node(id) => forwarder.node(*id).await,
         };
         let reason = match peer {
-            Ok(Peer::Here) => {
+            Ok(Peer::Local) => {
                 let upgrade = client_upgrade;
                 if let Some(upgrade) = upgrade {
                     request.extensions_mut().insert(upgrade);
                 }
-                return Ok(Routed::Here(request));
+                return Ok(Dispatched::Local(request));
             }
             Ok(peer) => match send(app, forwarder, destination, &peer, request).await {
                 Ok(SendOutcome::Response(response)) => {
-                    return Ok(Routed::Forwarded(relay_response(app, response, client_upgrade)));
+                    return Ok(Dispatched::Forwarded(relay_response(app, response, client_upgrade)));
                 }
                 Ok(SendOutcome::Unsent(unsent, reason)) => {
                     request = unsent;
                     reason
                 }
-                Err(failure) => {
-                    request = resend.take().ok_or(failure)?;
+                Err(error) => {
+                    request = resend.take().ok_or(error)?;
                     // The pooled connections to an exiting agent break at the same moment; wait until they are seen as
                     // closed.
                     tokio::time::sleep(RETRY_INTERVAL).await;
@@ -288,7 +288,7 @@ async fn deliver(
 }
 
 /// Copies a request that is safe to resend.
-fn copy_of_read(request: &Request<Body>) -> Option<Request<Body>> {
+fn clone_if_safe(request: &Request<Body>) -> Option<Request<Body>> {
     if !request.method().is_safe() || !hyper::body::Body::is_end_stream(request.body()) {
         return None;
     }
@@ -313,9 +313,9 @@ async fn send(
     peer: &Peer,
     request: Request<Body>,
 ) -> Result<SendOutcome, ApiError> {
-    let mut leader_changed = std::pin::pin!(leader_lost(forwarder, destination, peer));
+    let mut leader_changed = std::pin::pin!(wait_until_leader_lost(forwarder, destination, peer));
     let opened = tokio::select! {
-        opened = sender(app, forwarder, peer) => opened,
+        opened = acquire_sender(app, forwarder, peer) => opened,
         reason = &mut leader_changed => Err(reason),
     };
     let mut sender = match opened {
@@ -328,7 +328,7 @@ async fn send(
     };
     match sent {
         Ok(response) => {
-            app.idle.put(peer, sender);
+            app.connection_pool.put(peer, sender);
             Ok(SendOutcome::Response(response))
         }
         Err(mut error) => match error.take_message() {
@@ -347,7 +347,11 @@ fn unknown_outcome(reason: impl std::fmt::Display) -> ApiError {
 
 /// Completes once another server is the leader and the old one does not respond. The connection itself times out much
 /// later, because a peer that drops all packets looks like a slow one.
-async fn leader_lost(forwarder: &Arc<dyn Forwarder>, destination: &Destination, peer: &Peer) -> ForwardError {
+async fn wait_until_leader_lost(
+    forwarder: &Arc<dyn Forwarder>,
+    destination: &Destination,
+    peer: &Peer,
+) -> ForwardError {
     if !matches!(destination, Destination::Leader) {
         return std::future::pending().await;
     }
@@ -361,8 +365,12 @@ async fn leader_lost(forwarder: &Arc<dyn Forwarder>, destination: &Destination, 
 }
 
 /// Returns an idle connection to an agent, or opens a new one.
-async fn sender(app: &App, forwarder: &Arc<dyn Forwarder>, peer: &Peer) -> Result<SendRequest<Body>, ForwardError> {
-    if let Some(sender) = app.idle.take(peer) {
+async fn acquire_sender(
+    app: &App,
+    forwarder: &Arc<dyn Forwarder>,
+    peer: &Peer,
+) -> Result<SendRequest<Body>, ForwardError> {
+    if let Some(sender) = app.connection_pool.take(peer) {
         return Ok(sender);
     }
     let stream = forwarder.open(peer).await?;
@@ -374,15 +382,15 @@ async fn sender(app: &App, forwarder: &Arc<dyn Forwarder>, peer: &Peer) -> Resul
 }
 
 /// Rewrites a received request for forwarding, and returns the caller's side of an upgrade.
-fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUpgrade> {
-    let upgrades = request.headers().contains_key(header::UPGRADE);
-    let client_upgrade = upgrades.then(|| hyper::upgrade::on(&mut *request));
+fn prepare_for_forwarding(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUpgrade> {
+    let is_upgrade = request.headers().contains_key(header::UPGRADE);
+    let client_upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut *request));
     let headers = request.headers_mut();
     // `Origin` was checked here; the next agent's configuration may not allow it.
     for name in [header::EXPECT, header::TE, header::TRAILER, header::PROXY_AUTHORIZATION, header::ORIGIN] {
         headers.remove(name);
     }
-    if !upgrades {
+    if !is_upgrade {
         headers.remove(header::CONNECTION);
     }
     if !headers.contains_key(header::HOST) {
@@ -408,7 +416,7 @@ fn relay_response(
             if let (Ok(client_upgrade), Ok(peer_upgrade)) = tokio::join!(client_upgrade, peer_upgrade) {
                 let (mut client_upgrade, mut peer_upgrade) = (TokioIo::new(client_upgrade), TokioIo::new(peer_upgrade));
                 // Either side may close at any time, which also ends the other.
-                let _ended = tokio::io::copy_bidirectional(&mut client_upgrade, &mut peer_upgrade).await;
+                let _closed = tokio::io::copy_bidirectional(&mut client_upgrade, &mut peer_upgrade).await;
             }
         });
         return response.map(|_| Body::empty());
@@ -417,7 +425,7 @@ fn relay_response(
     response.map(Body::new)
 }
 
-fn hops(headers: &HeaderMap) -> u8 {
+fn hop_count(headers: &HeaderMap) -> u8 {
     headers.get(HOPS_HEADER).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 

@@ -8,7 +8,7 @@ use crate::error::ApiError;
 pub fn parse<T: std::str::FromStr<Err = InvalidId>>(text: &str, kind: &str) -> Result<T, ApiError> {
     match text.parse() {
         Ok(id) if !text.is_empty() => Ok(id),
-        Err(InvalidId::Form(_)) => {
+        Err(InvalidId::Malformed(_)) => {
             Err(ApiError::internal(format!("{kind} lookup failed: invalid UUID {text:?}: it must be hexadecimal")))
         }
         _ => Err(ApiError::internal(format!("{kind} lookup failed: index error: UUID must be 36 characters"))),
@@ -16,16 +16,16 @@ pub fn parse<T: std::str::FromStr<Err = InvalidId>>(text: &str, kind: &str) -> R
 }
 
 /// Validates an ID prefix: hexadecimal and of even length, ignoring dashes. Returns its hexadecimal digits.
-pub fn prefix(text: &str, kind: &str) -> Result<String, ApiError> {
+pub fn parse_prefix(text: &str, kind: &str) -> Result<String, ApiError> {
     let hex: String = text.chars().filter(|c| *c != '-').collect();
     let lookup_error = |reason: String| ApiError::internal(format!("{kind} lookup failed: index error: {reason}"));
     if hex.len() % 2 == 1 {
         return Err(lookup_error("Input (without hyphens) must be even length".into()));
     }
-    if let Some(bad) = hex.chars().find(|c| !c.is_ascii_hexdigit()) {
+    if let Some(invalid) = hex.chars().find(|c| !c.is_ascii_hexdigit()) {
         return Err(lookup_error(format!(
-            "Invalid UUID: encoding/hex: invalid byte: U+{:04X} {bad:?}",
-            u32::from(bad)
+            "Invalid UUID: encoding/hex: invalid byte: U+{:04X} {invalid:?}",
+            u32::from(invalid)
         )));
     }
     Ok(hex.to_ascii_lowercase())
@@ -40,7 +40,7 @@ pub fn has_prefix(id: &[u8; 16], prefix: &str) -> bool {
 }
 
 /// The paging token for a list sorted by ID, or by creation (`<CreateIndex>.<ID>`).
-pub fn token(by_id: bool, create_index: u64, id: impl std::fmt::Display) -> String {
+pub fn format_token(by_id: bool, create_index: u64, id: impl std::fmt::Display) -> String {
     if by_id { id.to_string() } else { format!("{create_index}.{id}") }
 }
 

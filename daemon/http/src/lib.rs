@@ -25,9 +25,9 @@ mod target;
 mod view;
 mod watch_throttle;
 
-pub use app::{AgentInfo, App, Cache, Control, Gauge, Labels};
+pub use app::{AgentHandle, AgentInfo, App, Cache, Gauge, Labels};
 pub use authorize::Authorizer;
 pub use forward::{AgentRole, ConnectionPool, ForwardError, Forwarder, Peer};
-pub use listen::{Encryption, Limits, ListenError, Listener, is_valid_header, serve, serve_stream, serve_task_api};
+pub use listen::{Limits, ListenError, Listener, TlsProvider, is_valid_header, serve, serve_stream, serve_task_api};
 pub use loopback::{Method, request};
 pub use nomadd_filter as filter;

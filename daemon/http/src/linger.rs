@@ -12,15 +12,15 @@ use nomadd_runtime::{TaskKind, Tasks};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 /// How long to wait for the peer to close.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream that closes gracefully on drop.
-pub(crate) struct Lingering<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
+pub(crate) struct LingeringStream<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
     inner: Option<S>,
     tasks: Tasks,
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lingering<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> LingeringStream<S> {
     pub(crate) fn new(inner: S, tasks: Tasks) -> Self {
         Self { inner: Some(inner), tasks }
     }
@@ -29,29 +29,29 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Lingering<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for Lingering<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for LingeringStream<S> {
     fn drop(&mut self) {
         let Some(mut inner) = self.inner.take() else { return };
         self.tasks.spawn(TaskKind::Request, async move {
-            let end = async {
+            let close = async {
                 inner.shutdown().await?;
                 let mut rest = [0; 1024];
                 while inner.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
             // A peer that does not close in time is reset.
-            let _best_effort = tokio::time::timeout(LINGER, end).await;
+            let _best_effort = tokio::time::timeout(LINGER_TIMEOUT, close).await;
         });
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for Lingering<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for LingeringStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.inner()?.poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Lingering<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for LingeringStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.inner()?.poll_write(cx, buf)
     }

@@ -35,8 +35,8 @@ impl Format {
         if pretty { Self::Pretty } else { Self::Compact }
     }
     /// Serializes one entry, indented for its place in the list.
-    pub(crate) fn entry(self, entry: &impl Serialize) -> serde_json::Result<Vec<u8>> {
-        let text = response::text(entry, self == Self::Pretty)?;
+    pub(crate) fn serialize_entry(self, entry: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+        let text = response::serialize(entry, self == Self::Pretty)?;
         Ok(match self {
             Self::Compact => text,
             // Newlines inside JSON strings are escaped, so splitting at them is safe.
@@ -52,12 +52,12 @@ impl Format {
     }
 }
 
-struct Remaining<K, W> {
+struct ChunkWriter<K, W> {
     state: Weak<State>,
     keys: Arc<Vec<K>>,
     /// How many keys have been written or skipped.
     position: usize,
-    form: Format,
+    format: Format,
     write: W,
     stage: Stage,
 }
@@ -65,9 +65,9 @@ struct Remaining<K, W> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Nothing has been written.
-    Before,
+    Start,
     /// At least one entry has been written.
-    Within,
+    InList,
     /// The list is complete.
     Done,
 }
@@ -78,23 +78,22 @@ where
     K: Send + Sync + 'static,
     W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>> + Send + 'static,
 {
-    let rest =
-        Remaining { state: Arc::downgrade(&state), keys, position: 0, form: format, write, stage: Stage::Before };
+    let writer = ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, write, stage: Stage::Start };
     let (reader, reader_dropped) = oneshot::channel::<()>();
     // The timeout runs in its own task. A stalled reader never polls the body, which would pin the state forever.
     tasks.spawn(TaskKind::Request, async move {
         let _timed_out = tokio::time::timeout(READ_TIMEOUT, reader_dropped).await;
         drop(state);
     });
-    let chunks = stream::unfold((rest, reader), |(mut rest, reader)| async move {
-        let chunk = rest.chunk()?;
-        Some((chunk, (rest, reader)))
+    let chunks = stream::unfold((writer, reader), |(mut writer, reader)| async move {
+        let chunk = writer.next_chunk()?;
+        Some((chunk, (writer, reader)))
     });
     Body::from_stream(chunks.fuse())
 }
 
-impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> Remaining<K, W> {
-    fn chunk(&mut self) -> Option<io::Result<Bytes>> {
+impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> ChunkWriter<K, W> {
+    fn next_chunk(&mut self) -> Option<io::Result<Bytes>> {
         if self.stage == Stage::Done {
             return None;
         }
@@ -103,11 +102,11 @@ impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> Remaining<K, W
             let text = format!("the client did not read the list within {} s", READ_TIMEOUT.as_secs());
             return Some(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         };
-        let [none, first, between, last] = self.form.delimiters();
+        let [empty, first, between, last] = self.format.delimiters();
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + (4 << 10));
         while chunk.len() < CHUNK_BYTES {
             let Some(key) = self.keys.get(self.position) else {
-                chunk.extend_from_slice(if self.stage == Stage::Before { none } else { last });
+                chunk.extend_from_slice(if self.stage == Stage::Start { empty } else { last });
                 self.stage = Stage::Done;
                 break;
             };
@@ -115,9 +114,9 @@ impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> Remaining<K, W
             match (self.write)(&state, key) {
                 None => {}
                 Some(Ok(entry)) => {
-                    chunk.extend_from_slice(if self.stage == Stage::Before { first } else { between });
+                    chunk.extend_from_slice(if self.stage == Stage::Start { first } else { between });
                     chunk.extend_from_slice(&entry);
-                    self.stage = Stage::Within;
+                    self.stage = Stage::InList;
                 }
                 Some(Err(error)) => {
                     self.stage = Stage::Done;
@@ -143,11 +142,11 @@ mod tests {
     /// The chunks of a list of the even numbers below a limit.
     fn chunks(limit: u32, format: Format) -> Vec<Bytes> {
         let state = Arc::new(State::new());
-        let write = |_: &State, number: &u32| (number & 1 == 0).then(|| format.entry(&entry(*number)));
+        let write = |_: &State, number: &u32| (number & 1 == 0).then(|| format.serialize_entry(&entry(*number)));
         let keys = Arc::new((0..limit).collect());
-        let mut rest =
-            Remaining { state: Arc::downgrade(&state), keys, position: 0, form: format, write, stage: Stage::Before };
-        std::iter::from_fn(|| rest.chunk()).map(Result::unwrap).collect()
+        let mut writer =
+            ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, write, stage: Stage::Start };
+        std::iter::from_fn(|| writer.next_chunk()).map(Result::unwrap).collect()
     }
 
     #[test]
@@ -156,8 +155,8 @@ mod tests {
             for limit in [0, 1, 2, 3, 20_000] {
                 let chunks = chunks(limit, format);
                 assert!(chunks.iter().all(|chunk| chunk.len() < CHUNK_BYTES + (1 << 10)));
-                let whole: Vec<Value> = (0..limit).step_by(2).map(entry).collect();
-                let expected = response::text(&whole, pretty).unwrap();
+                let entries: Vec<Value> = (0..limit).step_by(2).map(entry).collect();
+                let expected = response::serialize(&entries, pretty).unwrap();
                 assert!(chunks.concat() == expected, "{limit} numbers, {format:?}");
             }
         }

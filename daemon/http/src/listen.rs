@@ -27,8 +27,8 @@ use tower_http::compression::predicate::{Predicate, SizeAbove};
 use crate::app::App;
 use crate::authorize::{self, Authorization};
 use crate::error::ApiError;
-use crate::forward::{self, Routed};
-use crate::linger::Lingering;
+use crate::forward::{self, Dispatched};
+use crate::linger::LingeringStream;
 use crate::park::{self, ParkHandle};
 use crate::request::{ApiRequest, parameters};
 use crate::{request_log, route};
@@ -37,11 +37,11 @@ use crate::{request_log, route};
 /// none reuses a connection that is being closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum size of a request head, which also limits body read-ahead, in bytes.
-const MAX_HEAD: usize = 64 << 10;
+const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// The TCP keepalive idle time and probe interval, in seconds. Nine unanswered probes close the connection, which ends
 /// its exec session or stream.
-const KEEPALIVE: u32 = 15;
+const KEEPALIVE_SECS: u32 = 15;
 
 /// How long a connection over the per-client limit waits for another one to close.
 const SLOT_WAIT: Duration = Duration::from_millis(200);
@@ -54,19 +54,19 @@ pub struct Limits {
     /// The maximum number of connections per IP address; 0 means no limit.
     pub connections_per_client: usize,
     /// The TLS handshake timeout.
-    pub handshake: Duration,
+    pub handshake_timeout: Duration,
 }
 
 /// The HTTP address cannot be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot serve the HTTP API at {address}; {}", advice(.source))]
+#[error("cannot serve the HTTP API at {address}; {}", bind_error_hint(.source))]
 pub struct ListenError {
     address: SocketAddr,
     #[source]
     source: std::io::Error,
 }
 
-fn advice(error: &std::io::Error) -> &'static str {
+fn bind_error_hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::AddrNotAvailable => {
             "this host does not have that address; change bind_addr or addresses.http"
@@ -89,8 +89,8 @@ impl Listener {
             let socket = nomadd_runtime::listen::bind(address).await?;
             // Accepted connections inherit these options.
             setsockopt(&socket, sockopt::KeepAlive, &true)?;
-            setsockopt(&socket, sockopt::TcpKeepIdle, &KEEPALIVE)?;
-            setsockopt(&socket, sockopt::TcpKeepInterval, &KEEPALIVE)?;
+            setsockopt(&socket, sockopt::TcpKeepIdle, &KEEPALIVE_SECS)?;
+            setsockopt(&socket, sockopt::TcpKeepInterval, &KEEPALIVE_SECS)?;
             let address = socket.local_addr()?;
             Ok(Self { socket, address })
         };
@@ -104,13 +104,13 @@ impl Listener {
 
 /// Returns the TLS configuration and a handle that signals when connections must close. It is called per connection, so
 /// reloaded certificates apply at once.
-pub type Encryption = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<Trust>) + Send + Sync>;
+pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<Trust>) + Send + Sync>;
 
 /// Serves the API until the runtime is shut down.
-pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<Encryption>) {
+pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvider>) {
     let tasks = app.runtime.tasks.clone();
     let shared = ListenerState::new(app);
-    let clients = Clients::new(limits.connections_per_client);
+    let limiter = ConnectionLimiter::new(limits.connections_per_client);
     tasks.clone().spawn(TaskKind::HttpListener, async move {
         loop {
             let (socket, peer) = match listener.socket.accept().await {
@@ -122,29 +122,29 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
                     continue;
                 }
             };
-            let slot = match clients.open(peer.ip()) {
+            let slot = match limiter.try_acquire(peer.ip()) {
                 Some(slot) => Some(slot),
-                None if clients.waiting.available_permits() > 0 => None,
+                None if limiter.waiting.available_permits() > 0 => None,
                 None => {
-                    refuse(socket);
+                    reject_connection(socket);
                     continue;
                 }
             };
-            let (shared, clients) = (Arc::clone(&shared), clients.clone());
+            let (shared, limiter) = (Arc::clone(&shared), limiter.clone());
             // Each response is a single write, so Nagle's algorithm would only delay it.
             let _unsupported = socket.set_nodelay(true);
-            let encryption = encryption.clone();
+            let tls = tls.clone();
             tasks.spawn(TaskKind::HttpConnection, async move {
                 let slot = match slot {
                     Some(slot) => Some(slot),
-                    None => clients.wait_for_slot(peer.ip()).await,
+                    None => limiter.wait_for_slot(peer.ip()).await,
                 };
                 match slot {
-                    None => refuse(socket),
-                    Some(_slot) => match encryption {
+                    None => reject_connection(socket),
+                    Some(_slot) => match tls {
                         None => serve_connection(socket, shared).await,
                         // Boxed, because the handshake future is larger than that of an idle connection.
-                        Some(encryption) => Box::pin(serve_tls(socket, encryption, limits.handshake, shared)).await,
+                        Some(tls) => Box::pin(serve_tls(socket, tls, limits.handshake_timeout, shared)).await,
                     },
                 }
             });
@@ -156,14 +156,14 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
 const TLS_RECORD: u8 = 0x16;
 
 /// Serves HTTPS. A plain HTTP request gets an explanatory 400, as in Nomad.
-async fn serve_tls(socket: TcpStream, encryption: Encryption, limit: Duration, shared: Arc<ListenerState>) {
+async fn serve_tls(socket: TcpStream, tls: TlsProvider, handshake_timeout: Duration, shared: Arc<ListenerState>) {
     const PLAINTEXT_RESPONSE: &[u8] =
         b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
-    let mut first = [0];
-    if !matches!(tokio::time::timeout(limit, socket.peek(&mut first)).await, Ok(Ok(1))) {
+    let mut first_byte = [0];
+    if !matches!(tokio::time::timeout(handshake_timeout, socket.peek(&mut first_byte)).await, Ok(Ok(1))) {
         return;
     }
-    if first[0] != TLS_RECORD {
+    if first_byte[0] != TLS_RECORD {
         // Read the request before closing; otherwise a TCP reset would discard the response.
         let reject = async {
             let mut socket = socket;
@@ -176,9 +176,9 @@ async fn serve_tls(socket: TcpStream, encryption: Encryption, limit: Duration, s
         let _best_effort = tokio::time::timeout(Duration::from_secs(1), reject).await;
         return;
     }
-    let (config, trust) = encryption();
+    let (config, trust) = tls();
     let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket);
-    match tokio::time::timeout(limit, handshake).await {
+    match tokio::time::timeout(handshake_timeout, handshake).await {
         Ok(Ok(stream)) => tokio::select! {
             () = serve_connection(stream, shared) => {}
             () = trust.revoked() => {}
@@ -189,7 +189,7 @@ async fn serve_tls(socket: TcpStream, encryption: Encryption, limit: Duration, s
 }
 
 /// The configured headers for every response.
-fn headers(app: &App) -> Vec<(HeaderName, HeaderValue)> {
+fn configured_headers(app: &App) -> Vec<(HeaderName, HeaderValue)> {
     let pairs = app.info.response_headers.iter();
     pairs
         .filter_map(|(name, value)| Some((HeaderName::try_from(name).ok()?, HeaderValue::from_str(value).ok()?)))
@@ -203,13 +203,17 @@ pub fn is_valid_header(name: &str, value: &str) -> bool {
 
 /// Serves the API on one byte stream, such as a tunnel from another agent, until it closes.
 pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-    let stream = Lingering::new(stream, app.runtime.tasks.clone());
+    let stream = LingeringStream::new(stream, app.runtime.tasks.clone());
     serve_connection(stream, ListenerState::new(app)).await;
 }
 
 /// Serves one connection of the Task API, which needs a valid token even while ACLs are off.
 pub async fn serve_task_api(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-    serve_connection(stream, Arc::new(ListenerState { response_headers: headers(&app), app, needs_token: true })).await;
+    serve_connection(
+        stream,
+        Arc::new(ListenerState { response_headers: configured_headers(&app), app, needs_token: true }),
+    )
+    .await;
 }
 
 async fn require_token(app: &App, secret: &str) -> Result<(), ApiError> {
@@ -229,7 +233,7 @@ struct ListenerState {
 
 impl ListenerState {
     fn new(app: App) -> Arc<Self> {
-        let response_headers = headers(&app);
+        let response_headers = configured_headers(&app);
         Arc::new(Self { app, response_headers, needs_token: false })
     }
 }
@@ -240,12 +244,12 @@ async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + '
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_headers(128)
-        .max_buf_size(MAX_HEAD)
+        .max_buf_size(MAX_HEAD_BYTES)
         .title_case_headers(true);
     park::serve(socket, http, move |request, park_handle| {
         let shared = Arc::clone(&shared);
         async move {
-            let gzip = wants_gzip(request.headers());
+            let gzip = accepts_gzip(request.headers());
             let response_future = async {
                 let started = park_handle.as_ref().map_or_else(Instant::now, |park_handle| park_handle.started);
                 let (method, uri) = (request.method().clone(), request.uri().clone());
@@ -254,7 +258,7 @@ async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + '
                 response
             };
             if gzip {
-                return compressed(response_future).await;
+                return compress(response_future).await;
             }
             Ok::<_, Infallible>(response_future.await)
         }
@@ -263,14 +267,14 @@ async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + '
 }
 
 /// Whether the client accepts gzip. Most high-rate clients do not, and skip the compression layer.
-pub(crate) fn wants_gzip(headers: &HeaderMap) -> bool {
-    headers.get(header::ACCEPT_ENCODING).is_some_and(|value| value.as_bytes().windows(4).any(|word| word == b"gzip"))
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::ACCEPT_ENCODING)
+        .is_some_and(|value| value.as_bytes().windows(4).any(|window| window == b"gzip"))
 }
 
 /// Compresses a response with gzip if that is worthwhile.
-async fn compressed(
-    response_future: impl Future<Output = Response<Body>> + Send,
-) -> Result<Response<Body>, Infallible> {
+async fn compress(response_future: impl Future<Output = Response<Body>> + Send) -> Result<Response<Body>, Infallible> {
     // Small responses gain nothing, and file, event and log streams must not be buffered.
     let predicate = SizeAbove::new(1024).and(KnownLength);
     let mut request = hyper::Request::new(());
@@ -300,7 +304,7 @@ impl Predicate for KnownLength {
 }
 
 /// Responds with 429 to a client that has too many connections, and closes the connection.
-fn refuse(socket: TcpStream) {
+fn reject_connection(socket: TcpStream) {
     const RESPONSE: &[u8] = b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 73\r\nConnection: close\r\n\r\nToo many connections from this address (limits.http_max_conns_per_client)";
     // Write directly, because the reactor has not yet seen the new socket as writable.
     let Ok(mut socket) = socket.into_std() else { return };
@@ -316,7 +320,7 @@ fn refuse(socket: TcpStream) {
 }
 
 #[derive(Clone)]
-struct Clients {
+struct ConnectionLimiter {
     max_per_client: usize,
     open: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     /// Notified whenever a connection closes.
@@ -324,9 +328,9 @@ struct Clients {
     /// Limits the connections that wait for a slot.
     waiting: Arc<Semaphore>,
 }
-struct ConnectionSlot(IpAddr, Clients);
+struct ConnectionSlot(IpAddr, ConnectionLimiter);
 
-impl Clients {
+impl ConnectionLimiter {
     fn new(max_per_client: usize) -> Self {
         Self {
             max_per_client,
@@ -344,13 +348,13 @@ impl Clients {
             tokio::pin!(closed);
             // Register first, so that a close just before the next check is not missed.
             closed.as_mut().enable();
-            if let Some(open) = self.open(peer) {
-                return Some(open);
+            if let Some(slot) = self.try_acquire(peer) {
+                return Some(slot);
             }
             tokio::time::timeout_at(deadline, closed).await.ok()?;
         }
     }
-    fn open(&self, peer: IpAddr) -> Option<ConnectionSlot> {
+    fn try_acquire(&self, peer: IpAddr) -> Option<ConnectionSlot> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let count = open.entry(peer).or_default();
         if self.max_per_client > 0 && *count >= self.max_per_client {
@@ -422,16 +426,16 @@ async fn handle(
         return ApiError::forbidden(CROSS_ORIGIN_ERROR).into_response();
     }
     if *needs_token {
-        let secret = authorize::secret(request.headers()).to_owned();
-        if let Err(failure) = require_token(app, &secret).await {
-            return failure.into_response();
+        let secret = authorize::token_from_headers(request.headers()).to_owned();
+        if let Err(error) = require_token(app, &secret).await {
+            return error.into_response();
         }
     }
     let request = match forward::dispatch(app, request.map(Body::new)).await {
-        Ok(Routed::Here(request)) => request,
+        Ok(Dispatched::Local(request)) => request,
         // A forwarded response keeps the headers of the agent that served it.
-        Ok(Routed::Forwarded(response)) => return response,
-        Err(failure) => return failure.into_response(),
+        Ok(Dispatched::Forwarded(response)) => return response,
+        Err(error) => return error.into_response(),
     };
     let (mut parts, body) = request.into_parts();
     let upgrade = if parts.headers.contains_key(header::UPGRADE) {
@@ -452,7 +456,7 @@ async fn handle(
             body: Mutex::new(body),
             upgrade,
             park_handle,
-            access: Authorization::default(),
+            authorization: Authorization::default(),
             rule: route::Access::Management,
         };
         route::handle(app, &path, req).await
@@ -481,17 +485,17 @@ mod tests {
         let _client = TcpStream::connect(listener.address()).await.unwrap();
         let (socket, _) = listener.socket.accept().await.unwrap();
         assert!(getsockopt(&socket, sockopt::KeepAlive).unwrap());
-        assert_eq!(getsockopt(&socket, sockopt::TcpKeepIdle).unwrap(), KEEPALIVE);
-        assert_eq!(getsockopt(&socket, sockopt::TcpKeepInterval).unwrap(), KEEPALIVE);
+        assert_eq!(getsockopt(&socket, sockopt::TcpKeepIdle).unwrap(), KEEPALIVE_SECS);
+        assert_eq!(getsockopt(&socket, sockopt::TcpKeepInterval).unwrap(), KEEPALIVE_SECS);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_closing_connection_frees_its_slot_for_a_waiting_one() {
-        let (clients, peer) = (Clients::new(1), IpAddr::from([127, 0, 0, 1]));
-        let first = clients.open(peer).unwrap();
-        assert!(clients.open(peer).is_none());
-        let (second, ()) = tokio::join!(clients.wait_for_slot(peer), async { drop(first) });
+        let (limiter, peer) = (ConnectionLimiter::new(1), IpAddr::from([127, 0, 0, 1]));
+        let first = limiter.try_acquire(peer).unwrap();
+        assert!(limiter.try_acquire(peer).is_none());
+        let (second, ()) = tokio::join!(limiter.wait_for_slot(peer), async { drop(first) });
         assert!(second.is_some());
-        assert!(clients.wait_for_slot(peer).await.is_none(), "the second connection still holds the slot");
+        assert!(limiter.wait_for_slot(peer).await.is_none(), "the second connection still holds the slot");
     }
 }

@@ -15,14 +15,14 @@ use crate::listen::serve_stream;
 /// The maximum response size, in bytes. Responses describe a single node.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The buffer size of the in-memory stream, in bytes.
-const BUFFER: usize = 16 << 10;
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// Sends one request and decodes the JSON response. A `Null` body sends none.
 ///
 /// # Errors
 /// Returns the text of an unsuccessful response, or the transport error.
 pub async fn request(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
-    let (client_end, server_end) = tokio::io::duplex(BUFFER);
+    let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
     app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), server_end));
     let describe_error = |error: &dyn std::fmt::Display| format!("{path}: {error}");
     let text = if body.is_null() { String::new() } else { body.to_string() };

@@ -67,9 +67,9 @@ impl Paging {
     ///
     /// `fields` lists all fields of the type, so that those omitted from its JSON count as empty and not as unknown.
     /// Only the fields that the filter refers to are serialized.
-    pub fn passes<T: Serialize>(&self, object: &T, fields: &[&str]) -> Result<bool, ApiError> {
+    pub fn matches_filter<T: Serialize>(&self, object: &T, fields: &[&str]) -> Result<bool, ApiError> {
         let Some(filter) = &self.filter else { return Ok(true) };
-        let mut value = Value::Object(filter.fields_of(object).map_err(ApiError::internal)?);
+        let mut value = Value::Object(filter.serialize_used_fields(object).map_err(ApiError::internal)?);
         add_missing_fields(&mut value, fields, |field| filter.uses_field(field));
         let result = filter.matches(&value).or_else(|_| {
             // The error suggests a similar field name, which needs all fields to be present.
@@ -89,7 +89,7 @@ impl Paging {
         key: impl Fn(&T) -> K,
         token: impl Fn(&T) -> String,
         parse: impl Fn(&str) -> Option<K>,
-        passes: impl Fn(&Self, &T) -> Result<bool, ApiError>,
+        matches: impl Fn(&Self, &T) -> Result<bool, ApiError>,
         build_entry: impl Fn(&T) -> R,
     ) -> Result<(Vec<R>, Option<String>), ApiError>
     where
@@ -112,7 +112,7 @@ impl Paging {
                     continue;
                 }
             }
-            if !passes(self, &object)? {
+            if !matches(self, &object)? {
                 continue;
             }
             if self.per_page > 0 && page.len() == self.per_page {
@@ -158,36 +158,40 @@ mod tests {
     use super::*;
 
     /// An object with a field that fails if it is serialized.
-    struct Heavy;
+    struct PartlySerializable;
 
-    impl Serialize for Heavy {
+    impl Serialize for PartlySerializable {
         fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            struct Never;
-            impl Serialize for Never {
+            struct Unserializable;
+            impl Serialize for Unserializable {
                 fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
                     Err(S::Error::custom("this field must not be serialized"))
                 }
             }
             let mut fields = serializer.serialize_map(None)?;
             fields.serialize_entry("Status", "dead")?;
-            fields.serialize_entry("TaskGroups", &Never)?;
+            fields.serialize_entry("TaskGroups", &Unserializable)?;
             fields.end()
         }
     }
 
-    fn filtered(filter: &str) -> Paging {
+    fn paging_with_filter(filter: &str) -> Paging {
         Paging { filter: Some(Filter::parse(filter).unwrap()), ..Paging::default() }
     }
 
     #[test]
     fn only_fields_that_the_filter_uses_are_serialized() {
         let fields = ["Status", "TaskGroups", "Payload"];
-        assert!(filtered("status == dead and Payload is empty").passes(&Heavy, &fields).unwrap());
-        assert!(filtered("TaskGroups is empty").passes(&Heavy, &fields).is_err());
+        assert!(
+            paging_with_filter("status == dead and Payload is empty")
+                .matches_filter(&PartlySerializable, &fields)
+                .unwrap()
+        );
+        assert!(paging_with_filter("TaskGroups is empty").matches_filter(&PartlySerializable, &fields).is_err());
     }
 
     #[test]
-    fn a_filter_finds_every_field_of_an_object_and_names_the_nearest_of_another() {
+    fn filters_see_all_fields_and_suggest_a_similar_name_for_unknown_ones() {
         let job = Job { id: "web".into(), status: JobStatus::Dead, priority: 50, ..Job::default() };
         for (filter, expected) in [
             (r#"ID == "web" and Priority == 50"#, true),
@@ -195,9 +199,10 @@ mod tests {
             (r#"any TaskGroups as group { group.Name == "g" }"#, false),
             ("ParentID is not empty", false),
         ] {
-            assert_eq!(filtered(filter).passes(&job, Job::FIELDS).unwrap(), expected, "{filter}");
+            assert_eq!(paging_with_filter(filter).matches_filter(&job, Job::FIELDS).unwrap(), expected, "{filter}");
         }
-        let unknown = format!("{:?}", filtered("Statuss == dead").passes(&job, Job::FIELDS).unwrap_err());
+        let unknown =
+            format!("{:?}", paging_with_filter("Statuss == dead").matches_filter(&job, Job::FIELDS).unwrap_err());
         assert!(unknown.contains("did you mean") && unknown.contains("Status"), "{unknown}");
     }
 
@@ -213,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tokens_of_pages_lead_to_the_other_end_of_the_list() {
+    fn following_next_tokens_visits_the_whole_list() {
         for (reverse, expected) in [(false, vec!["0 1", "2 3", "4"]), (true, vec!["4 3", "2 1", "0"])] {
             let mut paging = Paging { per_page: 2, reverse, ..Paging::default() };
             let mut pages = Vec::new();
@@ -226,11 +231,11 @@ mod tests {
                     |_, _| Ok(true),
                     i32::to_string,
                 );
-                let (page, next) = result.unwrap();
+                let (page, next_token) = result.unwrap();
                 pages.push(page.join(" "));
                 assert!(pages.len() <= expected.len(), "{pages:?}");
-                let Some(next) = next else { break };
-                paging.next_token = next;
+                let Some(next_token) = next_token else { break };
+                paging.next_token = next_token;
             }
             assert_eq!(pages, expected);
         }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 const MAX_PARKED_BYTES: usize = 8 << 10;
 
 /// The future that a parked request waits for.
-pub(crate) type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type WaitFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Serves one connection, alternating between serving HTTP and being parked.
 pub(crate) async fn serve<S, A, F>(socket: S, http: http1::Builder, handler: A)
@@ -35,7 +35,7 @@ where
 {
     let parking = Arc::<Parking>::default();
     let mut stream =
-        Stream { inner: socket, replay_buffer: Vec::new(), replay_offset: 0, parking: Arc::clone(&parking) };
+        ReplayStream { inner: socket, replay_buffer: Vec::new(), replay_offset: 0, parking: Arc::clone(&parking) };
     loop {
         // Boxed, so that its memory is freed while the request is parked.
         let serving = Box::pin(serve_until_parked(stream, &http, &parking, &handler));
@@ -49,11 +49,11 @@ where
 
 /// Serves HTTP until a request can be parked. Returns the stream, the parked request and any bytes read after it.
 async fn serve_until_parked<S, A, F>(
-    stream: Stream<S>,
+    stream: ReplayStream<S>,
     http: &http1::Builder,
     parking: &Arc<Parking>,
     handler: &A,
-) -> Option<(Stream<S>, Parked, Vec<u8>)>
+) -> Option<(ReplayStream<S>, ParkedRequest, Vec<u8>)>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     A: Fn(Request<Incoming>, Option<ParkHandle>) -> F,
@@ -88,17 +88,17 @@ struct Parking {
 
 #[derive(Default)]
 struct ParkingState {
-    offered: Option<Parked>,
+    offered: Option<ParkedRequest>,
     /// The start and the deadline of the parked request that is read next.
     replay: Option<(Instant, Instant)>,
 }
 
 /// A parked request.
-struct Parked {
+struct ParkedRequest {
     head: Arc<[u8]>,
     started: Instant,
-    until: Instant,
-    wait: Wait,
+    deadline: Instant,
+    wait: WaitFuture,
 }
 
 /// The handle through which an eligible request can be parked.
@@ -108,7 +108,7 @@ pub(crate) struct ParkHandle {
     /// When the request first arrived.
     pub(crate) started: Instant,
     /// The original deadline, if the request was parked before.
-    pub(crate) until: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Parking {
@@ -117,7 +117,7 @@ impl Parking {
     }
 
     /// Takes the request offered for parking, once all earlier responses are flushed.
-    fn take(&self) -> Option<Parked> {
+    fn take(&self) -> Option<ParkedRequest> {
         if self.unflushed.load(Ordering::Relaxed) { None } else { self.state().offered.take() }
     }
 }
@@ -125,7 +125,7 @@ impl Parking {
 impl ParkHandle {
     /// Returns a handle for a blocking GET query, which can be replayed from its head alone.
     fn for_request(parking: &Arc<Parking>, request: &Request<Incoming>) -> Option<Self> {
-        let (started, until) = parking.state().replay.take().unzip();
+        let (started, deadline) = parking.state().replay.take().unzip();
         let is_blocking_index =
             |pair: &str| pair.strip_prefix("index=").is_some_and(|index| !matches!(index, "" | "0"));
         let is_replayable = request.method() == Method::GET
@@ -133,14 +133,14 @@ impl ParkHandle {
             && request.body().is_end_stream()
             && ![header::UPGRADE, header::EXPECT].iter().any(|name| request.headers().contains_key(name));
         let head = is_replayable.then(|| head(request)).flatten()?;
-        Some(Self { parking: Arc::clone(parking), head, started: started.unwrap_or_else(Instant::now), until })
+        Some(Self { parking: Arc::clone(parking), head, started: started.unwrap_or_else(Instant::now), deadline })
     }
 
     /// Awaits `wait` until the connection parks the request. In that case this never returns, and the request is
     /// replayed.
-    pub(crate) async fn wait_or_park(&self, until: Instant, wait: Wait) {
+    pub(crate) async fn wait_or_park(&self, deadline: Instant, wait: WaitFuture) {
         self.parking.state().offered =
-            Some(Parked { head: Arc::clone(&self.head), started: self.started, until, wait });
+            Some(ParkedRequest { head: Arc::clone(&self.head), started: self.started, deadline, wait });
         poll_fn(|context| {
             let mut state = self.parking.state();
             let Some(parked) = &mut state.offered else { return Poll::Pending };
@@ -169,18 +169,18 @@ fn head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
 }
 
 /// A connection's stream, with a buffer of bytes to replay before further input.
-struct Stream<S> {
+struct ReplayStream<S> {
     inner: S,
     replay_buffer: Vec<u8>,
     replay_offset: usize,
     parking: Arc<Parking>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> ReplayStream<S> {
     /// Waits while a request is parked; `read_ahead` is the input read after it. Returns whether the client is still
     /// connected, in which case the request is queued for replay.
-    async fn wait_parked(&mut self, parked: Parked, read_ahead: &[u8]) -> bool {
-        let Parked { head, started, until, mut wait } = parked;
+    async fn wait_parked(&mut self, parked: ParkedRequest, read_ahead: &[u8]) -> bool {
+        let ParkedRequest { head, started, deadline, mut wait } = parked;
         let mut read_ahead = [read_ahead, self.replay_buffer.get(self.replay_offset..).unwrap_or_default()].concat();
         (self.replay_buffer, self.replay_offset) = (Vec::new(), 0);
         let still_connected = poll_fn(|context| {
@@ -203,12 +203,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             return false;
         }
         self.replay_buffer = [&head[..], &read_ahead[..]].concat();
-        self.parking.state().replay = Some((started, until));
+        self.parking.state().replay = Some((started, deadline));
         true
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ReplayStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -229,7 +229,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReplayStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.parking.unflushed.store(true, Ordering::Relaxed);
         Pin::new(&mut self.inner).poll_write(context, bytes)

@@ -21,13 +21,13 @@ use crate::park::ParkHandle;
 use crate::route::Access;
 
 /// The largest body of an ordinary request, in bytes.
-const MAX_BODY: usize = 16 << 20;
+const MAX_BODY_BYTES: usize = 16 << 20;
 /// The largest body that is read without a permit from `LARGE_BODIES`, in bytes.
-const SMALL_BODY: usize = 1 << 20;
+const SMALL_BODY_BYTES: usize = 1 << 20;
 /// How many larger bodies are read at the same time.
 static LARGE_BODIES: Semaphore = Semaphore::const_new(4);
 /// The largest snapshot that may be restored, in bytes.
-pub const MAX_SNAPSHOT: usize = 2 << 30;
+pub const MAX_SNAPSHOT_BYTES: usize = 2 << 30;
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the rest of a rejected body is read and discarded.
@@ -57,7 +57,7 @@ pub struct ApiRequest {
     /// Lets a blocking query be parked; `None` if the request is not eligible.
     pub(crate) park_handle: Option<ParkHandle>,
     /// The caller's permissions. Empty until the route's rule has been enforced.
-    pub access: Authorization,
+    pub authorization: Authorization,
     /// The route's access rule.
     pub(crate) rule: Access,
 }
@@ -85,7 +85,7 @@ impl ApiRequest {
     }
     /// Whether the caller accepts possibly outdated data from any server (`stale`).
     pub fn is_stale(&self) -> bool {
-        self.parameter("stale").is_some_and(asks_for_stale)
+        self.parameter("stale").is_some_and(enables_stale)
     }
     /// A numeric parameter; `None` if absent or empty.
     pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
@@ -105,12 +105,12 @@ impl ApiRequest {
         self.method == Method::PUT || self.method == Method::POST
     }
     /// Rejects methods other than GET and HEAD.
-    pub fn must_get(&self) -> Result<(), ApiError> {
-        if self.is_get() { Ok(()) } else { Err(ApiError::method()) }
+    pub fn require_get(&self) -> Result<(), ApiError> {
+        if self.is_get() { Ok(()) } else { Err(ApiError::method_not_allowed()) }
     }
     /// Rejects methods other than PUT and POST.
-    pub fn must_put(&self) -> Result<(), ApiError> {
-        if self.is_put() { Ok(()) } else { Err(ApiError::method()) }
+    pub fn require_put(&self) -> Result<(), ApiError> {
+        if self.is_put() { Ok(()) } else { Err(ApiError::method_not_allowed()) }
     }
 
     /// The namespace that the request names, or `default`.
@@ -122,7 +122,7 @@ impl ApiRequest {
     }
     /// The namespaces that a list covers.
     pub fn scope(&self) -> Scope {
-        Scope::new(self.namespace(), self.rule, &self.access)
+        Scope::new(self.namespace(), self.rule, &self.authorization)
     }
     /// The namespace of a write: the parameter, else the body's, else `default`.
     pub fn namespace_for(&self, body: Option<&str>) -> Text {
@@ -133,14 +133,14 @@ impl ApiRequest {
         }
     }
     /// The index that a blocking query waits to exceed; 0 does not block.
-    pub fn index(&self) -> Result<u64, ApiError> {
+    pub fn min_index(&self) -> Result<u64, ApiError> {
         match self.text("index") {
             "" => Ok(0),
             text => text.parse().map_err(|_| ApiError::bad_request("Invalid index")),
         }
     }
     /// How long a blocking query waits.
-    pub fn wait(&self) -> Result<Duration, ApiError> {
+    pub fn wait_time(&self) -> Result<Duration, ApiError> {
         match self.text("wait") {
             "" => Ok(MAX_WAIT),
             text => {
@@ -153,13 +153,13 @@ impl ApiRequest {
 
     /// The original deadline of a blocking query that was parked and has been replayed.
     pub fn replayed_deadline(&self) -> Option<Instant> {
-        self.park_handle.as_ref()?.until
+        self.park_handle.as_ref()?.deadline
     }
     /// Awaits `wait`, which ends by the deadline. If the request is parked meanwhile, this never returns and the
     /// request is replayed.
-    pub async fn wait_or_park(&self, until: Instant, wait: impl Future<Output = ()> + Send + 'static) {
+    pub async fn wait_or_park(&self, deadline: Instant, wait: impl Future<Output = ()> + Send + 'static) {
         match &self.park_handle {
-            Some(park_handle) => park_handle.wait_or_park(until, Box::pin(wait)).await,
+            Some(park_handle) => park_handle.wait_or_park(deadline, Box::pin(wait)).await,
             None => wait.await,
         }
     }
@@ -170,10 +170,10 @@ impl ApiRequest {
     }
     /// Reads the whole body.
     pub async fn bytes(&mut self) -> Result<Bytes, ApiError> {
-        self.limited(MAX_BODY).await
+        self.bytes_with_limit(MAX_BODY_BYTES).await
     }
     /// Reads the whole body, up to a limit in bytes.
-    pub async fn limited(&mut self, limit: usize) -> Result<Bytes, ApiError> {
+    pub async fn bytes_with_limit(&mut self, limit: usize) -> Result<Bytes, ApiError> {
         let body = self.take_body();
         tokio::time::timeout(BODY_TIMEOUT, collect(body, limit)).await.unwrap_or_else(|_| {
             Err(ApiError::new(
@@ -194,7 +194,7 @@ impl ApiRequest {
 }
 
 /// Whether a value of `stale` enables it. Every value does except an explicit false.
-pub(crate) fn asks_for_stale(value: &str) -> bool {
+pub(crate) fn enables_stale(value: &str) -> bool {
     parse_bool(value) != Some(false)
 }
 
@@ -206,30 +206,30 @@ async fn collect(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
         drain(body, limit).await;
         return Err(too_large());
     }
-    let (mut first, mut rest, mut permit) = (Bytes::new(), Vec::new(), None);
+    let (mut first_chunk, mut buffer, mut permit) = (Bytes::new(), Vec::new(), None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        let length = first.len() + rest.len() + data.len();
+        let length = first_chunk.len() + buffer.len() + data.len();
         if length > limit {
-            drop((first, rest, permit));
+            drop((first_chunk, buffer, permit));
             drain(body, limit).await;
             return Err(too_large());
         }
-        if length > SMALL_BODY && permit.is_none() {
+        if length > SMALL_BODY_BYTES && permit.is_none() {
             permit = LARGE_BODIES.acquire().await.ok();
         }
         // Most bodies arrive in one chunk, which needs no copy.
-        if first.is_empty() && rest.is_empty() {
-            first = data;
+        if first_chunk.is_empty() && buffer.is_empty() {
+            first_chunk = data;
         } else {
-            if rest.is_empty() {
-                rest.extend_from_slice(&std::mem::take(&mut first));
+            if buffer.is_empty() {
+                buffer.extend_from_slice(&std::mem::take(&mut first_chunk));
             }
-            rest.extend_from_slice(&data);
+            buffer.extend_from_slice(&data);
         }
     }
-    Ok(if rest.is_empty() { first } else { Bytes::from(rest) })
+    Ok(if buffer.is_empty() { first_chunk } else { Bytes::from(buffer) })
 }
 
 /// Discards the rest of a body for a short time, because a client that is still sending does not read the response.
@@ -323,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_body_cannot_become_a_large_request() {
+    fn rejects_a_body_with_too_many_objects() {
         assert_eq!(count_objects(br#"{"a": null, "b": "\\\"{", "c": [null, {}, "{", 1]}"#), 3);
         for group in ["{}", "null"] {
             let read = |count| {

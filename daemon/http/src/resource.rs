@@ -33,6 +33,6 @@ pub mod volumes;
 use nomadd_model::Text;
 
 /// Parses the paging token `NAMESPACE.ID`.
-fn namespaced_token(token: &str) -> Option<(Text, Text)> {
+fn parse_namespaced_token(token: &str) -> Option<(Text, Text)> {
     token.split_once('.').map(|(namespace, id)| (namespace.into(), id.into()))
 }

@@ -13,9 +13,9 @@ use crate::page;
 use crate::request::ApiRequest;
 
 // These are sent in title case, as Nomad's clients expect.
-const INDEX: HeaderName = HeaderName::from_static("x-nomad-index");
-const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-nomad-knownleader");
-const LAST_CONTACT: HeaderName = HeaderName::from_static("x-nomad-lastcontact");
+const INDEX_HEADER: HeaderName = HeaderName::from_static("x-nomad-index");
+const KNOWN_LEADER_HEADER: HeaderName = HeaderName::from_static("x-nomad-knownleader");
+const LAST_CONTACT_HEADER: HeaderName = HeaderName::from_static("x-nomad-lastcontact");
 
 /// The result of a handler.
 pub type ApiResult = Result<Response<Body>, ApiError>;
@@ -69,18 +69,21 @@ fn min_index(path: &str) -> u64 {
 }
 
 /// A JSON response with the query metadata headers.
-pub fn read<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
+pub fn for_read<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
     let mut response = json(req, body)?;
-    put_meta(&mut response, meta);
+    set_meta_headers(&mut response, meta);
     Ok(response)
 }
 
 /// Sets the query metadata headers.
-pub(crate) fn put_meta(response: &mut Response<Body>, meta: &Meta) {
+pub(crate) fn set_meta_headers(response: &mut Response<Body>, meta: &Meta) {
     let headers = response.headers_mut();
-    headers.insert(INDEX, HeaderValue::from(meta.reported_index()));
-    headers.insert(KNOWN_LEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
-    headers.insert(LAST_CONTACT, HeaderValue::from(u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX)));
+    headers.insert(INDEX_HEADER, HeaderValue::from(meta.reported_index()));
+    headers.insert(KNOWN_LEADER_HEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
+    headers.insert(
+        LAST_CONTACT_HEADER,
+        HeaderValue::from(u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX)),
+    );
     if let Some(token) =
         meta.next_token.as_deref().and_then(|token| HeaderValue::from_str(&page::encode_token(token)).ok())
     {
@@ -89,14 +92,14 @@ pub(crate) fn put_meta(response: &mut Response<Body>, meta: &Meta) {
 }
 
 /// A JSON response to a write, with the write's index as a header.
-pub fn written<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+pub fn for_write<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut response = json(req, body)?;
-    response.headers_mut().insert(INDEX, HeaderValue::from(index.max(1)));
+    response.headers_mut().insert(INDEX_HEADER, HeaderValue::from(index.max(1)));
     Ok(response)
 }
 
-/// Like [`written`], with the query metadata fields that Nomad embeds in the body.
-pub fn written_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+/// Like [`for_write`], with the query metadata fields that Nomad embeds in the body.
+pub fn for_write_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), index.into());
@@ -104,18 +107,18 @@ pub fn written_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, bo
         fields.insert("LastContact".into(), 0.into());
         fields.insert("NextToken".into(), "".into());
     }
-    written(req, index, &value)
+    for_write(req, index, &value)
 }
 
-/// Like [`written`], with the index also in the body.
-pub fn written_with_index<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+/// Like [`for_write`], with the index also in the body.
+pub fn for_write_with_index<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     value["Index"] = index.into();
-    written(req, index, &value)
+    for_write(req, index, &value)
 }
 
-/// Like [`read`], with the query metadata also in the body.
-pub fn read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
+/// Like [`for_read`], with the query metadata also in the body.
+pub fn for_read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), meta.reported_index().into());
@@ -123,33 +126,33 @@ pub fn read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body
         fields.insert("LastContact".into(), meta.last_contact_nanos().into());
         fields.insert("NextToken".into(), "".into());
     }
-    read(req, meta, &value)
+    for_read(req, meta, &value)
 }
 
-/// Like [`read`], for JSON that is already serialized.
-pub fn read_bytes(meta: &Meta, bytes: impl Into<Body>) -> ApiResult {
+/// Like [`for_read`], for JSON that is already serialized.
+pub fn for_read_bytes(meta: &Meta, bytes: impl Into<Body>) -> ApiResult {
     let mut response = json_bytes(bytes);
-    put_meta(&mut response, meta);
+    set_meta_headers(&mut response, meta);
     Ok(response)
 }
 
 /// Sets the index header of a write.
-pub(crate) fn put_index(response: &mut Response<Body>, index: u64) {
-    response.headers_mut().insert(INDEX, HeaderValue::from(index.max(1)));
+pub(crate) fn set_index_header(response: &mut Response<Body>, index: u64) {
+    response.headers_mut().insert(INDEX_HEADER, HeaderValue::from(index.max(1)));
 }
 
 /// A JSON response without metadata.
 pub fn json<T: Serialize + ?Sized>(req: &ApiRequest, body: &T) -> ApiResult {
-    Ok(json_bytes(bytes(req, body)?))
+    Ok(json_bytes(serialize_for_request(req, body)?))
 }
 
 /// Serializes a body: compact, or indented by four spaces if the request has `pretty`.
-pub fn bytes<T: Serialize + ?Sized>(req: &ApiRequest, body: &T) -> Result<Vec<u8>, ApiError> {
-    text(body, req.flag("pretty")?).map_err(ApiError::internal)
+pub fn serialize_for_request<T: Serialize + ?Sized>(req: &ApiRequest, body: &T) -> Result<Vec<u8>, ApiError> {
+    serialize(body, req.flag("pretty")?).map_err(ApiError::internal)
 }
 
 /// Serializes a body, compact or indented.
-pub fn text<T: Serialize + ?Sized>(body: &T, pretty: bool) -> serde_json::Result<Vec<u8>> {
+pub fn serialize<T: Serialize + ?Sized>(body: &T, pretty: bool) -> serde_json::Result<Vec<u8>> {
     if !pretty {
         return serde_json::to_vec(body);
     }

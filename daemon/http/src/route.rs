@@ -21,28 +21,28 @@ use crate::request::ApiRequest;
 use crate::response::ApiResult;
 
 /// The future that a handler returns.
-pub(crate) type Pending<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
+pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 /// One path of the API. No field has a default, so a new route does not compile without its access rules.
 pub struct Route {
     /// The path. `{}` captures one segment and `*` one or more; an escaped slash never separates segments.
     pub pattern: &'static str,
     /// Which agent serves it.
-    pub served: Served,
+    pub served_by: ServedBy,
     /// The rule for GET and HEAD.
     pub read: Access,
     /// The rule for PUT, POST and every method that has no rule of its own.
     pub write: Access,
     /// The rule for DELETE.
     pub delete: Access,
-    handler: for<'a> fn(&'a App, ApiRequest, Captures<'a>) -> Pending<'a>,
+    handler: for<'a> fn(&'a App, ApiRequest, Captures<'a>) -> HandlerFuture<'a>,
 }
 
 /// Which agent serves a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Served {
+pub enum ServedBy {
     /// The agent that received the request.
-    Locally,
+    Local,
     /// That agent, unless `node_id` or `server_id` names another.
     Agent,
     /// Like `Agent`, but a client-only agent forwards to a server.
@@ -62,10 +62,10 @@ pub enum Served {
 }
 
 /// The routes by their first two segments, each list in the table's order.
-type Index = HashMap<(&'static str, &'static str), Vec<(Pattern, &'static Route)>>;
+type RouteIndex = HashMap<(&'static str, &'static str), Vec<(Pattern, &'static Route)>>;
 
-static INDEX: LazyLock<Index> = LazyLock::new(|| {
-    let mut index = Index::new();
+static ROUTE_INDEX: LazyLock<RouteIndex> = LazyLock::new(|| {
+    let mut index = RouteIndex::new();
     for route in ROUTES {
         let mut parts = route.pattern.split('/').skip(1);
         let key = index_key(parts.next(), parts.next());
@@ -87,23 +87,23 @@ pub(crate) fn is_action(raw: &str) -> bool {
 /// The first route that matches. `path` is `raw` with its percent escapes decoded.
 fn find<'a>(raw: &str, path: &'a str) -> Option<(&'static Route, Captures<'a>)> {
     let segments = Segments::new(raw, path)?;
-    let candidates = INDEX.get(&index_key(segments.get(0), segments.get(1)))?;
+    let candidates = ROUTE_INDEX.get(&index_key(segments.get(0), segments.get(1)))?;
     candidates.iter().find_map(|(pattern, route)| Some((*route, pattern.matches(&segments)?)))
 }
 
 /// Which agent serves an undecoded path. An unknown API path goes to the servers, which may run a newer release.
-pub(crate) fn served(raw: &str) -> Served {
+pub(crate) fn served_by(raw: &str) -> ServedBy {
     let path = percent_encoding::percent_decode_str(raw).decode_utf8().unwrap_or_default();
     match find(raw, &path) {
-        Some((route, _)) => route.served,
-        None if raw.starts_with("/v1/") => Served::State,
-        None => Served::Locally,
+        Some((route, _)) => route.served_by,
+        None if raw.starts_with("/v1/") => ServedBy::State,
+        None => ServedBy::Local,
     }
 }
 
 /// Enforces the access rule of a request whose decoded path is `path`, and runs its handler.
 pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiResult {
-    let (route, captures) = find(req.uri.path(), path).ok_or_else(ApiError::no_path)?;
+    let (route, captures) = find(req.uri.path(), path).ok_or_else(ApiError::unknown_path)?;
     let rule = match req.method {
         Method::GET | Method::HEAD => route.read,
         Method::DELETE => route.delete,
@@ -112,7 +112,7 @@ pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiRes
     let Some(guard) = authorize::enforce(app, &mut req, rule, captures[0]).await? else {
         return (route.handler)(app, req, captures).await;
     };
-    let may_wait = (req.is_get() || route.served == Served::Query) && req.parameter("index").is_some();
+    let may_wait = (req.is_get() || route.served_by == ServedBy::Query) && req.parameter("index").is_some();
     let response = (route.handler)(app, req, captures).await?;
     if may_wait {
         guard.recheck().await?;
@@ -124,7 +124,7 @@ pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiRes
 mod tests {
     use super::*;
 
-    fn routed(raw: &str) -> Option<(&'static str, [String; 2])> {
+    fn match_route(raw: &str) -> Option<(&'static str, [String; 2])> {
         let path = percent_encoding::percent_decode_str(raw).decode_utf8().unwrap();
         find(raw, &path).map(|(route, captures)| (route.pattern, captures.map(str::to_owned)))
     }
@@ -133,19 +133,23 @@ mod tests {
     fn every_route_is_reachable() {
         for route in ROUTES {
             let path = route.pattern.replace("{}", "x").replace('*', "y/z");
-            assert_eq!(routed(&path).map(|(pattern, _)| pattern), Some(route.pattern), "an earlier route hides it");
+            assert_eq!(
+                match_route(&path).map(|(pattern, _)| pattern),
+                Some(route.pattern),
+                "an earlier route hides it"
+            );
         }
     }
 
     #[test]
     fn job_ids_may_contain_slashes() {
         let expect = |pattern, id: &str, tag: &str| Some((pattern, [id.to_owned(), tag.to_owned()]));
-        assert_eq!(routed("/v1/job/a/b"), expect("/v1/job/*", "a/b", ""));
-        assert_eq!(routed("/v1/job/a/b/summary"), expect("/v1/job/*/summary", "a/b", ""));
-        assert_eq!(routed("/v1/job/a%2Fsummary"), expect("/v1/job/*", "a/summary", ""));
-        assert_eq!(routed("/v1/job/summary"), expect("/v1/job/*", "summary", ""));
-        assert_eq!(routed("/v1/job/%C3%A4/b/versions/x/y/tag"), expect("/v1/job/*/versions/*/tag", "ä/b", "x/y"));
-        assert_eq!(routed("/v1/nothing"), None);
+        assert_eq!(match_route("/v1/job/a/b"), expect("/v1/job/*", "a/b", ""));
+        assert_eq!(match_route("/v1/job/a/b/summary"), expect("/v1/job/*/summary", "a/b", ""));
+        assert_eq!(match_route("/v1/job/a%2Fsummary"), expect("/v1/job/*", "a/summary", ""));
+        assert_eq!(match_route("/v1/job/summary"), expect("/v1/job/*", "summary", ""));
+        assert_eq!(match_route("/v1/job/%C3%A4/b/versions/x/y/tag"), expect("/v1/job/*/versions/*/tag", "ä/b", "x/y"));
+        assert_eq!(match_route("/v1/nothing"), None);
     }
 
     #[test]

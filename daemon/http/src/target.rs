@@ -5,13 +5,13 @@
 use axum::http::Method;
 use nomadd_model::NodeId;
 
-use crate::route::{self, Served};
+use crate::route::{self, ServedBy};
 
 /// The agent's current role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AgentRole {
     /// The only server of its cluster.
-    Alone,
+    Standalone,
     /// The leader of several servers.
     Leader,
     /// A server that is not the leader.
@@ -56,7 +56,7 @@ pub struct RequestInfo<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target<'a> {
     /// This agent, immediately.
-    Here,
+    Local,
     /// This agent, once it has applied all writes acknowledged so far.
     AfterReadIndex,
     /// The leader.
@@ -73,48 +73,50 @@ pub enum Target<'a> {
 
 /// Chooses the target of a request that reached an agent with this role in `region`.
 pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, region: &str) -> Target<'a> {
-    let client = role == AgentRole::Client;
+    let is_client = role == AgentRole::Client;
     // A forwarded request reaches a client-only agent only from a server, and is meant for this node.
-    if client && info.hops > 0 {
-        return Target::Here;
+    if is_client && info.hops > 0 {
+        return Target::Local;
     }
-    let served = route::served(info.path);
-    match served {
-        Served::Agent | Served::ServerAgent if info.node_ref != NodeRef::NoNode => return node(info, client),
-        Served::Agent | Served::ServerAgent if !info.server.is_empty() => {
-            return if client { Target::AnyServer } else { Target::Server(info.server) };
+    let served_by = route::served_by(info.path);
+    match served_by {
+        ServedBy::Agent | ServedBy::ServerAgent if info.node_ref != NodeRef::NoNode => {
+            return node_target(info, is_client);
         }
-        Served::ServerAgent if client => return Target::AnyServer,
-        Served::Agent | Served::ServerAgent | Served::Locally => return Target::Here,
+        ServedBy::Agent | ServedBy::ServerAgent if !info.server.is_empty() => {
+            return if is_client { Target::AnyServer } else { Target::Server(info.server) };
+        }
+        ServedBy::ServerAgent if is_client => return Target::AnyServer,
+        ServedBy::Agent | ServedBy::ServerAgent | ServedBy::Local => return Target::Local,
         _ => {}
     }
     if !info.region.is_empty() && info.region != region {
-        return if client { Target::AnyServer } else { Target::Region(info.region) };
+        return if is_client { Target::AnyServer } else { Target::Region(info.region) };
     }
-    let is_read = served == Served::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
-    match served {
-        Served::Node => node(info, client),
-        _ if client => Target::AnyServer,
-        Served::AnyServer => Target::Here,
-        _ if role == AgentRole::Alone => Target::Here,
-        Served::Leader => leader_target(role),
-        Served::LeaderUnlessStale if !info.stale => leader_target(role),
+    let is_read = served_by == ServedBy::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    match served_by {
+        ServedBy::Node => node_target(info, is_client),
+        _ if is_client => Target::AnyServer,
+        ServedBy::AnyServer => Target::Local,
+        _ if role == AgentRole::Standalone => Target::Local,
+        ServedBy::Leader => leader_target(role),
+        ServedBy::LeaderUnlessStale if !info.stale => leader_target(role),
         _ if !is_read => leader_target(role),
-        _ if info.stale => Target::Here,
+        _ if info.stale => Target::Local,
         _ => Target::AfterReadIndex,
     }
 }
 
 fn leader_target<'a>(role: AgentRole) -> Target<'a> {
-    if role == AgentRole::Leader { Target::Here } else { Target::Leader }
+    if role == AgentRole::Leader { Target::Local } else { Target::Leader }
 }
 
-fn node<'a>(info: &RequestInfo<'a>, client: bool) -> Target<'a> {
+fn node_target<'a>(info: &RequestInfo<'a>, is_client: bool) -> Target<'a> {
     match info.node_ref {
-        NodeRef::NoNode | NodeRef::ThisNode => Target::Here,
-        NodeRef::Node(_) | NodeRef::Unknown if client => Target::AnyServer,
+        NodeRef::NoNode | NodeRef::ThisNode => Target::Local,
+        NodeRef::Node(_) | NodeRef::Unknown if is_client => Target::AnyServer,
         NodeRef::Node(id) => Target::Node(id),
-        NodeRef::Unknown => Target::Here,
+        NodeRef::Unknown => Target::Local,
     }
 }
 
@@ -129,41 +131,47 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(info: RequestInfo<'_>, alone: Target<'_>, leader: Target<'_>, follower: Target<'_>, client: Target<'_>) {
-        let all = [
-            (AgentRole::Alone, alone),
+    fn check(
+        info: RequestInfo<'_>,
+        standalone: Target<'_>,
+        leader: Target<'_>,
+        follower: Target<'_>,
+        client: Target<'_>,
+    ) {
+        let cases = [
+            (AgentRole::Standalone, standalone),
             (AgentRole::Leader, leader),
             (AgentRole::Follower, follower),
             (AgentRole::Client, client),
         ];
-        for (role, expected) in all {
+        for (role, expected) in cases {
             assert_eq!(choose_target(&info, role, "global"), expected, "{role:?} {info:?}");
         }
     }
 
     #[test]
-    fn writes_go_to_the_leader_and_reads_wait_for_what_it_has_acknowledged() {
-        use Target::{AfterReadIndex, AnyServer, Here, Leader};
-        check(info(&Method::PUT, "/v1/jobs"), Here, Here, Leader, AnyServer);
-        check(info(&Method::DELETE, "/v1/job/a/b"), Here, Here, Leader, AnyServer);
-        check(info(&Method::GET, "/v1/jobs"), Here, AfterReadIndex, AfterReadIndex, AnyServer);
-        check(RequestInfo { stale: true, ..info(&Method::GET, "/v1/jobs") }, Here, Here, Here, AnyServer);
-        check(info(&Method::POST, "/v1/search"), Here, AfterReadIndex, AfterReadIndex, AnyServer);
-        check(info(&Method::GET, "/v1/operator/snapshot"), Here, Here, Leader, AnyServer);
-        check(info(&Method::GET, "/v1/status/leader"), Here, Here, Here, AnyServer);
+    fn writes_go_to_the_leader_and_reads_wait_for_the_read_index() {
+        use Target::{AfterReadIndex, AnyServer, Leader, Local};
+        check(info(&Method::PUT, "/v1/jobs"), Local, Local, Leader, AnyServer);
+        check(info(&Method::DELETE, "/v1/job/a/b"), Local, Local, Leader, AnyServer);
+        check(info(&Method::GET, "/v1/jobs"), Local, AfterReadIndex, AfterReadIndex, AnyServer);
+        check(RequestInfo { stale: true, ..info(&Method::GET, "/v1/jobs") }, Local, Local, Local, AnyServer);
+        check(info(&Method::POST, "/v1/search"), Local, AfterReadIndex, AfterReadIndex, AnyServer);
+        check(info(&Method::GET, "/v1/operator/snapshot"), Local, Local, Leader, AnyServer);
+        check(info(&Method::GET, "/v1/status/leader"), Local, Local, Local, AnyServer);
     }
 
     #[test]
     fn agent_routes_are_local_and_node_routes_go_to_the_node() {
-        use Target::{AnyServer, Here, Node, Server};
-        check(info(&Method::GET, "/v1/agent/self"), Here, Here, Here, Here);
-        check(info(&Method::GET, "/v1/agent/members"), Here, Here, Here, AnyServer);
-        check(info(&Method::GET, "/ui/"), Here, Here, Here, Here);
+        use Target::{AnyServer, Local, Node, Server};
+        check(info(&Method::GET, "/v1/agent/self"), Local, Local, Local, Local);
+        check(info(&Method::GET, "/v1/agent/members"), Local, Local, Local, AnyServer);
+        check(info(&Method::GET, "/ui/"), Local, Local, Local, Local);
         let logs = info(&Method::GET, "/v1/client/fs/logs/x");
-        check(RequestInfo { node_ref: NodeRef::ThisNode, ..logs }, Here, Here, Here, Here);
+        check(RequestInfo { node_ref: NodeRef::ThisNode, ..logs }, Local, Local, Local, Local);
         check(RequestInfo { node_ref: NodeRef::Node(NODE), ..logs }, Node(NODE), Node(NODE), Node(NODE), AnyServer);
-        check(RequestInfo { node_ref: NodeRef::Unknown, ..logs }, Here, Here, Here, AnyServer);
-        check(RequestInfo { node_ref: NodeRef::Unknown, hops: 2, ..logs }, Here, Here, Here, Here);
+        check(RequestInfo { node_ref: NodeRef::Unknown, ..logs }, Local, Local, Local, AnyServer);
+        check(RequestInfo { node_ref: NodeRef::Unknown, hops: 2, ..logs }, Local, Local, Local, Local);
         for path in ["/v1/agent/monitor", "/v1/metrics"] {
             let to_leader = RequestInfo { server: "leader", ..info(&Method::GET, path) };
             check(to_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
@@ -174,11 +182,11 @@ mod tests {
 
     #[test]
     fn a_server_forwards_to_another_region() {
-        use Target::{AfterReadIndex, AnyServer, Here, Region};
+        use Target::{AfterReadIndex, AnyServer, Local, Region};
         let jobs = info(&Method::GET, "/v1/jobs");
         let eu = RequestInfo { region: "eu", ..jobs };
         check(eu, Region("eu"), Region("eu"), Region("eu"), AnyServer);
         let same_region = RequestInfo { region: "global", ..jobs };
-        check(same_region, Here, AfterReadIndex, AfterReadIndex, AnyServer);
+        check(same_region, Local, AfterReadIndex, AfterReadIndex, AnyServer);
     }
 }

@@ -56,7 +56,7 @@ pub struct AllocationParts {
 
 /// An allocation in a list.
 pub fn allocation_stub(state: &State, allocation: &Allocation, parts: AllocationParts) -> AllocationListStub {
-    let job = state.job_of(allocation);
+    let job = state.job_for_allocation(allocation);
     AllocationListStub {
         allocated_resources: parts.resources.then(|| Arc::clone(&allocation.allocated_resources)),
         client_description: allocation.client_description.clone(),
@@ -91,7 +91,7 @@ pub fn allocation_stub(state: &State, allocation: &Allocation, parts: Allocation
 /// An allocation with its job and the resource forms that old clients read.
 pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, ApiError> {
     let mut value = serde_json::to_value(allocation).map_err(ApiError::internal)?;
-    let job = state.job_of(allocation);
+    let job = state.job_for_allocation(allocation);
     let allocated = &allocation.allocated_resources;
     let (disk_mb, networks) = (allocated.shared.disk_mb, allocated.shared.networks.clone());
     let mut tasks = Map::new();

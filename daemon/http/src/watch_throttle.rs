@@ -24,7 +24,7 @@ pub struct WatchThrottle {
 #[derive(Clone, Copy, Debug)]
 struct Round {
     started_at: Instant,
-    next: Instant,
+    next_at: Instant,
 }
 
 /// A registered watcher, counted until it is dropped.
@@ -36,7 +36,7 @@ pub struct Watcher<'a> {
 
 impl WatchThrottle {
     /// Registers a watcher.
-    pub fn join(&self) -> Watcher<'_> {
+    pub fn register(&self) -> Watcher<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         Watcher { throttle: self, registered_at: Instant::now() }
     }
@@ -54,12 +54,12 @@ impl Watcher<'_> {
         match *round {
             // This watcher belongs to the round in progress.
             Some(Round { started_at, .. }) if self.registered_at < started_at => None,
-            Some(Round { next, .. }) if now < next => Some(next),
+            Some(Round { next_at, .. }) if now < next_at => Some(next_at),
             _ => {
                 let interval = DELAY_PER_WATCHER
                     .saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX))
                     .min(MAX_ROUND_INTERVAL);
-                *round = Some(Round { started_at: now, next: now + interval });
+                *round = Some(Round { started_at: now, next_at: now + interval });
                 None
             }
         }
@@ -79,12 +79,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn few_watchers_wake_at_once_and_many_in_rounds() {
         let throttle = WatchThrottle::default();
-        let few: Vec<_> = (0..UNTHROTTLED_WATCHERS).map(|_| throttle.join()).collect();
+        let few: Vec<_> = (0..UNTHROTTLED_WATCHERS).map(|_| throttle.register()).collect();
         assert!(few.iter().all(|watcher| watcher.next_round().is_none()));
-        let many: Vec<_> = (0..1000).map(|_| throttle.join()).collect();
+        let many: Vec<_> = (0..1000).map(|_| throttle.register()).collect();
         tokio::time::advance(Duration::from_millis(1)).await;
         assert!(many.iter().all(|watcher| watcher.next_round().is_none()), "watchers of one round wake together");
-        let late_watcher = throttle.join();
+        let late_watcher = throttle.register();
         let next = late_watcher.next_round();
         assert!(next.is_some_and(|next| next > Instant::now() + Duration::from_millis(200)), "{next:?}");
         tokio::time::advance(MAX_ROUND_INTERVAL).await;

@@ -11,7 +11,7 @@ use serde_json::json;
 
 const ROUNDS: usize = 15;
 
-const SMALL: &str = r#"
+const SAMPLE_JOB: &str = r#"
 variable "count" { default = 2 }
 job "web" {
   group "g" {
@@ -40,14 +40,14 @@ job "web" {
 "#;
 
 fn main() {
-    let files = files();
+    let files = load_files();
     let bytes: usize = files.iter().map(|(_, text)| text.len()).sum();
     let options = Options::default();
     let samples: Vec<f64> = (0..ROUNDS)
         .map(|_| {
             let started = Instant::now();
-            let read = files.iter().filter(|(name, text)| parse(Source { name, text }, &options).is_ok()).count();
-            read as f64 / started.elapsed().as_secs_f64()
+            let parsed = files.iter().filter(|(name, text)| parse(Source { name, text }, &options).is_ok()).count();
+            parsed as f64 / started.elapsed().as_secs_f64()
         })
         .collect();
     let mut sorted = samples.clone();
@@ -60,7 +60,7 @@ fn main() {
     println!("{line}");
 }
 
-fn files() -> Vec<(String, String)> {
+fn load_files() -> Vec<(String, String)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     let manifest =
         std::fs::read_to_string(dir.join("manifest.json")).ok().and_then(|text| serde_json::from_str(&text).ok());
@@ -73,7 +73,7 @@ fn files() -> Vec<(String, String)> {
         })
         .collect();
     if files.is_empty() {
-        files = (0..200).map(|number| (format!("{number}.nomad.hcl"), SMALL.to_owned())).collect();
+        files = (0..200).map(|number| (format!("{number}.nomad.hcl"), SAMPLE_JOB.to_owned())).collect();
     }
     files
 }

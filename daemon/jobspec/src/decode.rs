@@ -8,12 +8,12 @@ mod map;
 
 use std::collections::BTreeMap;
 
-use dynamic::DynamicForm;
+use dynamic::DynamicBlock;
 use nomadd_text::nearest;
 use serde_json::Value as Json;
 
 use crate::diagnostic::{ParseResult, Problem};
-use crate::evaluate::{Evaluator, REPORTED, Scope};
+use crate::evaluate::{ALREADY_REPORTED, Evaluator, Scope};
 use crate::node::{Field, Node};
 use crate::rules;
 use crate::schema::{BlockSchema, Cardinality, Content, Kind, Schema};
@@ -64,11 +64,11 @@ impl<'t> BlockInstance<'t> {
 }
 
 /// The span of each item already seen in a block, by name and, where it matters, label.
-type Seen = BTreeMap<(&'static str, Option<String>), Span>;
+type SeenItems = BTreeMap<(&'static str, Option<String>), Span>;
 
 impl Decoder<'_, '_> {
     pub fn report(&mut self, problem: Problem) {
-        if problem.summary != REPORTED && !self.is_at_error_limit() {
+        if problem.summary != ALREADY_REPORTED && !self.is_at_error_limit() {
             self.problems.push(problem);
         }
     }
@@ -78,15 +78,15 @@ impl Decoder<'_, '_> {
     }
 
     /// Decodes the contents of a block that has a schema.
-    pub fn block(&mut self, schema: &'static Schema, block: &BlockInstance<'_>, scope: &Scope<'_>) -> Node {
+    pub fn decode_block(&mut self, schema: &'static Schema, block: &BlockInstance<'_>, scope: &Scope<'_>) -> Node {
         let mut node = Node::new(block.head);
-        self.labels(schema, block, &mut node);
+        self.decode_labels(schema, block, &mut node);
         if let Err(problem) = self.evaluator.charge(block.head, 512) {
             self.report(problem);
             return node;
         }
-        let mut seen = Seen::new();
-        self.items(schema, block.body, scope, &mut node, &mut seen);
+        let mut seen = SeenItems::new();
+        self.decode_items(schema, block.body, scope, &mut node, &mut seen);
         for argument in schema.arguments.iter().filter(|argument| argument.required) {
             if !seen.contains_key(&(argument.hcl, None)) {
                 let detail = format!("The argument {:?} is required, but no definition was found.", argument.hcl);
@@ -96,7 +96,7 @@ impl Decoder<'_, '_> {
         node
     }
 
-    fn labels(&mut self, schema: &Schema, block: &BlockInstance<'_>, node: &mut Node) {
+    fn decode_labels(&mut self, schema: &Schema, block: &BlockInstance<'_>, node: &mut Node) {
         let expected = schema.labels.len();
         let names = schema.labels.iter().map(|label| if matches!(*label, "ID" | "") { "name" } else { label });
         let names = names.map(str::to_lowercase).collect::<Vec<_>>().join(", ");
@@ -112,38 +112,47 @@ impl Decoder<'_, '_> {
             let detail = format!("All {kind} blocks must have {expected} labels ({names}).");
             self.report(Problem::new(block.brace, format!("Missing name for {kind}"), detail));
         }
-        for (api, label) in schema.labels.iter().zip(&block.labels) {
-            node.set(api, Json::String(label.text.clone()));
+        for (api_name, label) in schema.labels.iter().zip(&block.labels) {
+            node.set(api_name, Json::String(label.text.clone()));
         }
     }
 
-    fn items(&mut self, schema: &'static Schema, body: &Body, scope: &Scope<'_>, node: &mut Node, seen: &mut Seen) {
+    fn decode_items(
+        &mut self,
+        schema: &'static Schema,
+        body: &Body,
+        scope: &Scope<'_>,
+        node: &mut Node,
+        seen: &mut SeenItems,
+    ) {
         for item in &body.items {
             if self.is_at_error_limit() {
                 return;
             }
             match item {
-                Item::Attribute(attribute) => self.attribute(schema, attribute, scope, node, seen),
+                Item::Attribute(attribute) => self.decode_attribute(schema, attribute, scope, node, seen),
                 Item::Block(block) if block.kind == "dynamic" => {
-                    if let Err(problem) = self.dynamic(schema, block, scope, node, seen) {
+                    if let Err(problem) = self.expand_dynamic(schema, block, scope, node, seen) {
                         self.report(problem);
                     }
                 }
-                Item::Block(block) => self.inner(schema, &BlockInstance::from_block(block), scope, node, seen),
+                Item::Block(block) => {
+                    self.decode_nested_block(schema, &BlockInstance::from_block(block), scope, node, seen)
+                }
             }
         }
     }
 
-    fn attribute(
+    fn decode_attribute(
         &mut self,
         schema: &'static Schema,
         attribute: &Attribute,
         scope: &Scope<'_>,
         node: &mut Node,
-        seen: &mut Seen,
+        seen: &mut SeenItems,
     ) {
         let Some(argument) = schema.argument(&attribute.name) else {
-            if schema.dropped.contains(&attribute.name.as_str()) {
+            if schema.obsolete.contains(&attribute.name.as_str()) {
                 let (line, _) = self.file.position(attribute.name_span.start);
                 let name = &attribute.name;
                 self.warnings.push(format!("{}:{line}: {name} is no longer supported and was ignored", self.file.name));
@@ -151,7 +160,7 @@ impl Decoder<'_, '_> {
                 self.dialect = Dialect::Hcl1;
                 return;
             }
-            return self.unknown_argument(schema, attribute);
+            return self.report_unknown_argument(schema, attribute);
         };
         if let Some(previous) = seen.get(&(argument.hcl, None)) {
             if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl).is_none() {
@@ -181,7 +190,7 @@ impl Decoder<'_, '_> {
         Problem::new(span, format!("Duplicate {name} block"), detail)
     }
 
-    fn unknown_argument(&mut self, schema: &Schema, attribute: &Attribute) {
+    fn report_unknown_argument(&mut self, schema: &Schema, attribute: &Attribute) {
         let name = &attribute.name;
         let mut detail = format!("An argument named {name:?} is not expected here.");
         if schema.block(name).is_some() {
@@ -194,7 +203,7 @@ impl Decoder<'_, '_> {
         self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
     }
 
-    pub fn unknown_block(&mut self, schema: &Schema, kind: &str, span: Span) {
+    pub fn report_unknown_block(&mut self, schema: &Schema, kind: &str, span: Span) {
         let mut detail = format!("Blocks of type {kind:?} are not expected here.");
         if schema.argument(kind).is_some() {
             detail.push_str(&format!(
@@ -207,72 +216,73 @@ impl Decoder<'_, '_> {
     }
 
     /// Decodes a nested block.
-    fn inner(
+    fn decode_nested_block(
         &mut self,
         schema: &'static Schema,
         block: &BlockInstance<'_>,
         scope: &Scope<'_>,
         node: &mut Node,
-        seen: &mut Seen,
+        seen: &mut SeenItems,
     ) {
-        let Some(inner) = schema.block(block.kind) else {
+        let Some(nested) = schema.block(block.kind) else {
             let argument = schema
                 .argument(block.kind)
                 .filter(|argument| self.dialect == Dialect::Hcl1 && argument.kind == Kind::TextMap);
             return match argument {
                 Some(argument) => {
-                    let map = self.text_map(block.body, scope);
+                    let map = self.decode_text_map(block.body, scope);
                     node.set(argument.api, Json::Object(map));
                 }
-                None => self.unknown_block(schema, block.kind, block.kind_span),
+                None => self.report_unknown_block(schema, block.kind, block.kind_span),
             };
         };
         // Repeatable blocks need no duplicate check, so they are not recorded.
-        if inner.count != Cardinality::Many {
+        if nested.cardinality != Cardinality::Many {
             let label =
-                block.labels.first().filter(|_| inner.count != Cardinality::One).map(|label| label.text.clone());
-            if let Some(previous) = seen.get(&(inner.hcl, label.clone())) {
-                let problem = self.duplicate(inner, block, *previous);
+                block.labels.first().filter(|_| nested.cardinality != Cardinality::One).map(|label| label.text.clone());
+            if let Some(previous) = seen.get(&(nested.hcl, label.clone())) {
+                let problem = self.duplicate_block(nested, block, *previous);
                 return self.report(problem);
             }
-            seen.insert((inner.hcl, label), block.head);
+            seen.insert((nested.hcl, label), block.head);
         }
-        let field = match inner.content {
+        let field = match nested.content {
             Content::Schema(schema) => {
-                let mut child = self.block(schema, block, scope);
-                if let Err(problem) = rules::after_block(inner, block, &mut child) {
+                let mut child = self.decode_block(schema, block, scope);
+                if let Err(problem) = rules::apply_block_rules(nested, block, &mut child) {
                     self.report(problem);
                 }
-                match inner.count {
-                    Cardinality::One => Field::One(child),
-                    Cardinality::Many | Cardinality::OnePerLabel => Field::Many(vec![child]),
+                match nested.cardinality {
+                    Cardinality::One => Field::Block(child),
+                    Cardinality::Many | Cardinality::OnePerLabel => Field::Blocks(vec![child]),
                     Cardinality::Keyed => {
                         let key = block.labels.first().map(|label| label.text.clone());
-                        Field::Keyed(vec![(key.unwrap_or_default(), child)])
+                        Field::KeyedBlocks(vec![(key.unwrap_or_default(), child)])
                     }
                 }
             }
-            Content::TextMap => Field::Plain(Json::Object(self.text_map(block.body, scope))),
-            Content::ListMap => Field::Plain(Json::Object(self.list_map(block.body, scope))),
-            Content::Free => Field::Plain(Json::Object(self.decode_schemaless(block.body, scope))),
+            Content::TextMap => Field::Value(Json::Object(self.decode_text_map(block.body, scope))),
+            Content::ListMap => Field::Value(Json::Object(self.decode_list_map(block.body, scope))),
+            Content::Schemaless => Field::Value(Json::Object(self.decode_schemaless(block.body, scope))),
         };
-        if !matches!(inner.content, Content::Schema(_))
+        if !matches!(nested.content, Content::Schema(_))
             && let Some(extra) = block.labels.first()
         {
-            let detail = format!("No labels are expected for {} blocks.", inner.hcl);
-            self.report(Problem::new(extra.span, format!("Extraneous label for {}", inner.hcl), detail));
+            let detail = format!("No labels are expected for {} blocks.", nested.hcl);
+            self.report(Problem::new(extra.span, format!("Extraneous label for {}", nested.hcl), detail));
         }
-        node.append(inner.api, field);
+        node.append(nested.api, field);
     }
 
-    fn duplicate(&self, inner: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> Problem {
+    fn duplicate_block(&self, nested: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> Problem {
         let location = self.file.format_span(previous);
-        let name = inner.hcl;
-        if let (Cardinality::OnePerLabel | Cardinality::Keyed, Some(label)) = (inner.count, block.labels.first()) {
+        let name = nested.hcl;
+        if let (Cardinality::OnePerLabel | Cardinality::Keyed, Some(label)) = (nested.cardinality, block.labels.first())
+        {
             let detail = format!("Only one {name} {} block is allowed. Another was defined at {location}.", label.text);
             return Problem::new(block.head, format!("Duplicate {name} {:?} block", label.text), detail);
         }
-        if !matches!(inner.content, Content::Schema(_)) {
+        if !matches!(nested.content, Content::Schema(_)) {
             return self.duplicate_argument(name, block.head, previous);
         }
         let detail = format!("Only one {name} block is allowed. Another was defined at {location}.");
@@ -280,24 +290,24 @@ impl Decoder<'_, '_> {
     }
 
     /// Expands a dynamic block.
-    fn dynamic(
+    fn expand_dynamic(
         &mut self,
         schema: &'static Schema,
         block: &Block,
         scope: &Scope<'_>,
         node: &mut Node,
-        seen: &mut Seen,
+        seen: &mut SeenItems,
     ) -> ParseResult<()> {
-        let form = DynamicForm::read(block)?;
-        if schema.block(form.kind).is_none() {
-            self.unknown_block(schema, form.kind, form.kind_span);
+        let dynamic = DynamicBlock::parse(block)?;
+        if schema.block(dynamic.kind).is_none() {
+            self.report_unknown_block(schema, dynamic.kind, dynamic.kind_span);
             return Ok(());
         }
-        for names in form.iterations(self.evaluator, scope)? {
-            let inner = scope.child(&names);
-            let labels = form.labels(self.evaluator, &inner)?;
-            let instance = form.instance(labels);
-            self.inner(schema, &instance, &inner, node, seen);
+        for bindings in dynamic.iterations(self.evaluator, scope)? {
+            let child_scope = scope.child(&bindings);
+            let labels = dynamic.labels(self.evaluator, &child_scope)?;
+            let instance = dynamic.instance(labels);
+            self.decode_nested_block(schema, &instance, &child_scope, node, seen);
         }
         Ok(())
     }

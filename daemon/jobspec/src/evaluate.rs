@@ -7,7 +7,7 @@ mod access;
 mod loops;
 mod operators;
 
-pub(crate) use access::element;
+pub(crate) use access::get_element;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -29,23 +29,23 @@ const MAX_RECURSION: u32 = 200;
 
 /// The variables in scope, by name.
 pub(crate) struct Scope<'s> {
-    names: &'s [(Arc<str>, Value)],
+    bindings: &'s [(Arc<str>, Value)],
     parent: Option<&'s Scope<'s>>,
 }
 
 impl<'s> Scope<'s> {
-    pub fn root(names: &'s [(Arc<str>, Value)]) -> Self {
-        Self { names, parent: None }
+    pub fn root(bindings: &'s [(Arc<str>, Value)]) -> Self {
+        Self { bindings, parent: None }
     }
 
-    pub fn child(&'s self, names: &'s [(Arc<str>, Value)]) -> Self {
-        Scope { names, parent: Some(self) }
+    pub fn child(&'s self, bindings: &'s [(Arc<str>, Value)]) -> Self {
+        Scope { bindings, parent: Some(self) }
     }
 
     fn get(&self, name: &str) -> Option<&Value> {
         let mut scope = Some(self);
         while let Some(current) = scope {
-            if let Some((_, value)) = current.names.iter().find(|(known, _)| &**known == name) {
+            if let Some((_, value)) = current.bindings.iter().find(|(bound_name, _)| &**bound_name == name) {
                 return Some(value);
             }
             scope = current.parent;
@@ -63,16 +63,16 @@ pub(crate) struct Local<'t> {
 #[derive(Clone)]
 pub(crate) enum LocalState {
     Pending,
-    Running,
-    Known(Value),
+    Evaluating,
+    Evaluated(Value),
     Failed,
 }
 
 /// The treatment of an unknown name.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unknown {
+pub(crate) enum UnknownNamePolicy {
     /// It stays as text for the client.
-    Text,
+    KeepAsText,
     /// It is an error, as in variable files.
     Error,
 }
@@ -88,7 +88,7 @@ pub(crate) struct Host<'a> {
 
 impl Host<'_> {
     /// Charges work to the budget, and fails if that is exhausted.
-    pub fn spend(&self, bytes: u64) -> Result<(), String> {
+    pub fn charge(&self, bytes: u64) -> Result<(), String> {
         let used_bytes = self.used_bytes.get().saturating_add(bytes);
         self.used_bytes.set(used_bytes);
         if used_bytes <= MAX_ALLOCATED_BYTES {
@@ -109,7 +109,7 @@ impl Host<'_> {
 /// Evaluates the expressions of one set of files, with one budget.
 pub(crate) struct Evaluator<'a> {
     pub host: Host<'a>,
-    pub unknown: Cell<Unknown>,
+    pub unknown_names: Cell<UnknownNamePolicy>,
     pub variables: RefCell<Option<Value>>,
     pub locals: RefCell<Option<BTreeMap<String, Local<'a>>>>,
     /// Problems inside of locals, reported once.
@@ -118,13 +118,13 @@ pub(crate) struct Evaluator<'a> {
 }
 
 /// The summary that marks a problem as already reported.
-pub(crate) const REPORTED: &str = "";
+pub(crate) const ALREADY_REPORTED: &str = "";
 
 impl<'a> Evaluator<'a> {
     pub fn new(files: Option<&'a dyn Files>, now: Time, seed: u64) -> Self {
         Self {
             host: Host { files, now, seed, used_bytes: Cell::new(0), counter: Cell::new(0) },
-            unknown: Cell::new(Unknown::Text),
+            unknown_names: Cell::new(UnknownNamePolicy::KeepAsText),
             variables: RefCell::new(None),
             locals: RefCell::new(None),
             local_problems: RefCell::new(Vec::new()),
@@ -134,7 +134,7 @@ impl<'a> Evaluator<'a> {
 
     pub fn charge(&self, span: Span, bytes: u64) -> ParseResult<()> {
         self.host
-            .spend(bytes)
+            .charge(bytes)
             .map_err(|detail| Problem::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
     }
 
@@ -179,7 +179,7 @@ impl<'a> Evaluator<'a> {
             }
             Kind::Template(parts) => {
                 let mut text = String::new();
-                self.template(parts, scope, span, &mut text)?;
+                self.render_template(parts, scope, span, &mut text)?;
                 self.check_limits(span, Value::text(text))
             }
             Kind::List(items) => {
@@ -189,32 +189,32 @@ impl<'a> Evaluator<'a> {
             Kind::Object(items) => {
                 let mut object = BTreeMap::new();
                 for (key, value) in items {
-                    let key = self.key(key, scope)?;
+                    let key = self.evaluate_key(key, scope)?;
                     object.insert(key, self.evaluate(value, scope)?);
                 }
                 self.check_limits(span, Value::object(object))
             }
-            Kind::Reference(reference) => self.reference(reference, span, scope),
+            Kind::Reference(reference) => self.evaluate_reference(reference, span, scope),
             Kind::Access(access) => {
-                let Access { of, steps } = &**access;
-                let value = self.evaluate(of, scope)?;
-                self.steps(value, steps, scope)
+                let Access { base, steps } = &**access;
+                let value = self.evaluate(base, scope)?;
+                self.apply_steps(value, steps, scope)
             }
             Kind::Call(call) => {
                 let value = functions::call(self, call, span, scope)?;
                 self.check_limits(span, value)
             }
-            Kind::Unary(operator, operand) => self.unary(*operator, operand, span, scope),
-            Kind::Binary(operator, sides) => self.binary(*operator, &sides.0, &sides.1, span, scope),
-            Kind::Conditional(parts) => self.conditional(&parts.0, &parts.1, &parts.2, scope),
-            Kind::For(form) => {
-                let value = self.for_expression(form, scope)?;
+            Kind::Unary(operator, operand) => self.evaluate_unary(*operator, operand, span, scope),
+            Kind::Binary(operator, sides) => self.evaluate_binary(*operator, &sides.0, &sides.1, span, scope),
+            Kind::Conditional(parts) => self.evaluate_conditional(&parts.0, &parts.1, &parts.2, scope),
+            Kind::For(for_expr) => {
+                let value = self.evaluate_for(for_expr, scope)?;
                 self.check_limits(span, value)
             }
         }
     }
 
-    fn key(&self, key: &Expression, scope: &Scope<'_>) -> ParseResult<Arc<str>> {
+    fn evaluate_key(&self, key: &Expression, scope: &Scope<'_>) -> ParseResult<Arc<str>> {
         match self.evaluate(key, scope)? {
             Value::Null => Err(Problem::new(key.span, "Null value as key", "A key cannot be null.")),
             value => value.to_text().ok_or_else(|| {

@@ -6,7 +6,7 @@ use nomadd_model::value::Time;
 use serde_json::Value as Json;
 
 use crate::diagnostic::{Diagnostic, Errors};
-use crate::evaluate::{Evaluator, Scope, Unknown};
+use crate::evaluate::{Evaluator, Scope, UnknownNamePolicy};
 use crate::source::File;
 use crate::variables::read_variable_file;
 use crate::{Source, native};
@@ -15,10 +15,12 @@ use crate::{Source, native};
 pub fn parse_value(source: Source<'_>) -> Result<Json, Errors> {
     let text = source.text.trim();
     let evaluator = Evaluator::new(None, Time(0), 0);
-    evaluator.unknown.set(Unknown::Error);
+    evaluator.unknown_names.set(UnknownNamePolicy::Error);
     let value =
         native::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
-    value.map(|value| value.to_json()).map_err(|problem| Diagnostic::at(&File::new(source.name, text), problem).into())
+    value
+        .map(|value| value.to_json())
+        .map_err(|problem| Diagnostic::from_problem(&File::new(source.name, text), problem).into())
 }
 
 /// Reads a file of lines `name = value`, in HCL or JSON.
@@ -26,7 +28,8 @@ pub fn parse_variable_file(source: Source<'_>) -> Result<BTreeMap<String, Json>,
     let text = &*nomadd_text::normalize(source.text);
     let values = read_variable_file(text, &Evaluator::new(None, Time(0), 0));
     let file = File::new(source.name, text);
-    let values = values
-        .map_err(|problems| Errors(problems.into_iter().map(|problem| Diagnostic::at(&file, problem)).collect()))?;
+    let values = values.map_err(|problems| {
+        Errors(problems.into_iter().map(|problem| Diagnostic::from_problem(&file, problem)).collect())
+    })?;
     Ok(values.into_iter().map(|(name, _, value)| (name, value.to_json())).collect())
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 #[cfg(test)]
-pub(crate) use encoding::to_json_text;
+pub(crate) use encoding::to_json_string;
 
 use nomadd_text::nearest;
 
@@ -73,11 +73,11 @@ static TABLE: LazyLock<BTreeMap<&'static str, &'static Function>> = LazyLock::ne
 });
 
 /// Functions that receive their arguments unevaluated.
-const LAZY: [&str; 3] = ["can", "convert", "try"];
+const LAZY_FUNCTIONS: [&str; 3] = ["can", "convert", "try"];
 
 /// Returns the names of all functions, sorted.
 pub fn names() -> Vec<&'static str> {
-    let mut names: Vec<_> = TABLE.keys().copied().chain(LAZY).collect();
+    let mut names: Vec<_> = TABLE.keys().copied().chain(LAZY_FUNCTIONS).collect();
     names.sort_unstable();
     names
 }
@@ -98,7 +98,7 @@ impl Arguments<'_> {
         self.values.get(index).unwrap_or(&Value::Null)
     }
 
-    fn present(&self, index: usize) -> Result<&Value, FunctionError> {
+    fn non_null(&self, index: usize) -> Result<&Value, FunctionError> {
         match self.value(index) {
             Value::Null => Err(FunctionError::Argument(index, "argument must not be null".to_owned())),
             value => Ok(value),
@@ -106,11 +106,11 @@ impl Arguments<'_> {
     }
 
     pub fn text(&self, index: usize) -> Result<Arc<str>, FunctionError> {
-        self.present(index)?.to_text().ok_or_else(|| self.type_error(index, "a string"))
+        self.non_null(index)?.to_text().ok_or_else(|| self.type_error(index, "a string"))
     }
 
     pub fn number(&self, index: usize) -> Result<Number, FunctionError> {
-        self.present(index)?.to_number().ok_or_else(|| self.type_error(index, "a number"))
+        self.non_null(index)?.to_number().ok_or_else(|| self.type_error(index, "a number"))
     }
 
     pub fn integer(&self, index: usize) -> Result<i64, FunctionError> {
@@ -118,18 +118,21 @@ impl Arguments<'_> {
     }
 
     pub fn list(&self, index: usize) -> Result<&List, FunctionError> {
-        self.present(index)?.as_list().ok_or_else(|| self.type_error(index, "a list"))
+        self.non_null(index)?.as_list().ok_or_else(|| self.type_error(index, "a list"))
     }
 
     pub fn map(&self, index: usize) -> Result<&Map, FunctionError> {
-        self.present(index)?.as_map().ok_or_else(|| self.type_error(index, "a map"))
+        self.non_null(index)?.as_map().ok_or_else(|| self.type_error(index, "a map"))
     }
 
     /// Returns a list argument as strings.
-    pub fn texts(&self, index: usize) -> Result<Vec<Arc<str>>, FunctionError> {
-        let items = self.list(index)?.items.iter().enumerate().map(|(at, item)| {
+    pub fn text_list(&self, index: usize) -> Result<Vec<Arc<str>>, FunctionError> {
+        let items = self.list(index)?.items.iter().enumerate().map(|(position, item)| {
             item.to_text().ok_or_else(|| {
-                FunctionError::Argument(index, format!("element {at}: string required, but have {}", item.type_name()))
+                FunctionError::Argument(
+                    index,
+                    format!("element {position}: string required, but have {}", item.type_name()),
+                )
             })
         });
         items.collect()
@@ -140,8 +143,8 @@ impl Arguments<'_> {
     }
 
     /// Charges work that the size of the result does not reflect.
-    pub fn spend(&self, bytes: u64) -> Result<(), FunctionError> {
-        self.host.spend(bytes).map_err(FunctionError::Call)
+    pub fn charge(&self, bytes: u64) -> Result<(), FunctionError> {
+        self.host.charge(bytes).map_err(FunctionError::Call)
     }
 }
 
@@ -150,8 +153,8 @@ const SUPPRESSED_ERROR_COST: u64 = 1 << 14;
 
 /// Evaluates a function call.
 pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
-    if LAZY.contains(&call.name.as_str()) {
-        return lazy(evaluator, call, span, scope);
+    if LAZY_FUNCTIONS.contains(&call.name.as_str()) {
+        return call_lazy(evaluator, call, span, scope);
     }
     let Some(function) = TABLE.get(call.name.as_str()) else {
         let mut detail = format!("There is no function named {:?}.", call.name);
@@ -176,11 +179,11 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
         evaluator.charge(argument_span, 24 * list.items.len() as u64)?;
         values.extend(list.items.iter().cloned());
     }
-    check_count(function, call, values.len(), span)?;
+    check_argument_count(function, call, values.len(), span)?;
     evaluator.charge(span, values.iter().fold(64, |sum, value| value.size().saturating_add(sum)))?;
-    (function.run)(&Arguments { host: &evaluator.host, values: &values }).map_err(|failure| match failure {
+    (function.run)(&Arguments { host: &evaluator.host, values: &values }).map_err(|error| match error {
         FunctionError::Argument(index, message) => {
-            let name = parameter(function, index);
+            let name = parameter_name(function, index);
             let argument_span =
                 call.arguments.get(index).or(call.arguments.last()).map_or(span, |argument| argument.span);
             Problem::new(
@@ -197,22 +200,24 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     })
 }
 
-fn parameter(function: &Function, index: usize) -> &'static str {
+fn parameter_name(function: &Function, index: usize) -> &'static str {
     let name = function.parameters.get(index).or(function.parameters.last()).copied().unwrap_or_default();
     name.trim_end_matches(['?', '.'])
 }
 
-fn check_count(function: &Function, call: &Call, given: usize, span: Span) -> ParseResult<()> {
-    let needed = function.parameters.iter().filter(|name| !name.ends_with(['?', '.'])).count();
+fn check_argument_count(function: &Function, call: &Call, actual: usize, span: Span) -> ParseResult<()> {
+    let required = function.parameters.iter().filter(|name| !name.ends_with(['?', '.'])).count();
     let variadic = function.parameters.last().is_some_and(|name| name.ends_with("..."));
-    if given < needed {
-        let qualifier = if needed == function.parameters.len() { "" } else { "at least " };
-        let missing = parameter(function, given);
-        let detail =
-            format!("Function {:?} expects {qualifier}{needed} argument(s). Missing value for {missing:?}.", call.name);
+    if actual < required {
+        let qualifier = if required == function.parameters.len() { "" } else { "at least " };
+        let missing = parameter_name(function, actual);
+        let detail = format!(
+            "Function {:?} expects {qualifier}{required} argument(s). Missing value for {missing:?}.",
+            call.name
+        );
         return Err(Problem::new(span, "Not enough function arguments", detail));
     }
-    if given > function.parameters.len() && !variadic {
+    if actual > function.parameters.len() && !variadic {
         let detail = format!("Function {:?} expects only {} argument(s).", call.name, function.parameters.len());
         let argument_span = call.arguments.get(function.parameters.len()).map_or(span, |argument| argument.span);
         return Err(Problem::new(argument_span, "Too many function arguments", detail));
@@ -220,7 +225,7 @@ fn check_count(function: &Function, call: &Call, given: usize, span: Span) -> Pa
     Ok(())
 }
 
-fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
+fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     let try_evaluate = |argument| {
         let count = evaluator.local_problems.borrow().len();
         let result = evaluator.evaluate(argument, scope);
@@ -251,7 +256,7 @@ fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -
                 let detail = format!(
                     "Invalid value for \"value\" parameter: cannot convert to {}: {}.",
                     kind.describe(),
-                    mismatch.clause()
+                    mismatch.message()
                 );
                 Problem::new(argument.span, "Invalid function argument", detail)
             })
@@ -262,6 +267,6 @@ fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -
 }
 
 /// Builds a list value from strings.
-pub(crate) fn texts_to_list(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
+pub(crate) fn list_of_texts(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
     Value::list(crate::value::ListKind::List, texts.into_iter().map(Value::text).collect())
 }

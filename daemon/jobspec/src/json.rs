@@ -51,56 +51,56 @@ impl Node {
 }
 
 /// Parses one JSON document.
-pub(crate) fn read(source: &str) -> ParseResult<Node> {
-    let mut reader = Reader { source, text: source.as_bytes(), at: 0 };
-    let node = reader.node(0).map_err(|problem| problem.with_invisible_cause(source))?;
-    reader.skip_whitespace();
-    if reader.at < source.len() {
-        return Err(reader.error("Only white space may follow the JSON value.").with_invisible_cause(source));
+pub(crate) fn parse(source: &str) -> ParseResult<Node> {
+    let mut parser = Parser { source, bytes: source.as_bytes(), pos: 0 };
+    let node = parser.parse_node(0).map_err(|problem| problem.with_invisible_char_hint(source))?;
+    parser.skip_whitespace();
+    if parser.pos < source.len() {
+        return Err(parser.error("Only white space may follow the JSON value.").with_invisible_char_hint(source));
     }
     Ok(node)
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     source: &'a str,
-    text: &'a [u8],
-    at: usize,
+    bytes: &'a [u8],
+    pos: usize,
 }
 
-impl Reader<'_> {
+impl Parser<'_> {
     fn skip_whitespace(&mut self) {
-        while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\r' | b'\n')) {
-            self.at += 1;
+        while matches!(self.bytes.get(self.pos), Some(b' ' | b'\t' | b'\r' | b'\n')) {
+            self.pos += 1;
         }
     }
 
     fn peek(&self) -> u8 {
-        self.text.get(self.at).copied().unwrap_or(0)
+        self.bytes.get(self.pos).copied().unwrap_or(0)
     }
 
     fn error(&self, detail: &str) -> Problem {
-        let next = self.source.get(self.at..).and_then(|rest| rest.chars().next());
+        let next = self.source.get(self.pos..).and_then(|rest| rest.chars().next());
         let summary = if next.is_some() { "Invalid JSON" } else { "Unexpected end of JSON" };
-        Problem::new(Span::new(self.at, self.at + next.map_or(0, char::len_utf8)), summary, detail)
+        Problem::new(Span::new(self.pos, self.pos + next.map_or(0, char::len_utf8)), summary, detail)
     }
 
-    fn node(&mut self, depth: usize) -> ParseResult<Node> {
+    fn parse_node(&mut self, depth: usize) -> ParseResult<Node> {
         if depth > MAX_DEPTH {
             return Err(Problem::new(
-                Span::new(self.at, self.at + 1),
+                Span::new(self.pos, self.pos + 1),
                 "Nesting too deep",
                 format!("JSON may be nested {MAX_DEPTH} deep."),
             ));
         }
         self.skip_whitespace();
-        let start = self.at;
+        let start = self.pos;
         let kind = match self.peek() {
-            b'{' => self.object(depth)?,
-            b'[' => self.array(depth)?,
-            b'"' => NodeKind::Text(self.text_literal()?),
-            b'-' | b'0'..=b'9' => self.number()?,
+            b'{' => self.parse_object(depth)?,
+            b'[' => self.parse_array(depth)?,
+            b'"' => NodeKind::Text(self.parse_string()?),
+            b'-' | b'0'..=b'9' => self.parse_number()?,
             _ => {
-                let rest = &self.text[self.at..];
+                let rest = &self.bytes[self.pos..];
                 let (length, kind) = if rest.starts_with(b"true") {
                     (4, NodeKind::Bool(true))
                 } else if rest.starts_with(b"false") {
@@ -113,19 +113,19 @@ impl Reader<'_> {
                          true, false or null.",
                     ));
                 };
-                self.at += length;
+                self.pos += length;
                 kind
             }
         };
-        Ok(Node { span: Span::new(start, self.at), kind })
+        Ok(Node { span: Span::new(start, self.pos), kind })
     }
 
-    fn object(&mut self, depth: usize) -> ParseResult<NodeKind> {
-        self.at += 1;
+    fn parse_object(&mut self, depth: usize) -> ParseResult<NodeKind> {
+        self.pos += 1;
         let mut members = Vec::new();
         self.skip_whitespace();
         if self.peek() == b'}' {
-            self.at += 1;
+            self.pos += 1;
             return Ok(NodeKind::Object(members));
         }
         loop {
@@ -133,21 +133,21 @@ impl Reader<'_> {
             if self.peek() != b'"' {
                 return Err(self.error("A member name in double quotes is expected here."));
             }
-            let start = self.at;
-            let name = self.text_literal()?;
-            let name_span = Span::new(start, self.at);
+            let start = self.pos;
+            let name = self.parse_string()?;
+            let name_span = Span::new(start, self.pos);
             self.skip_whitespace();
             if self.peek() != b':' {
                 return Err(self.error("A colon must follow the member name."));
             }
-            self.at += 1;
-            let node = self.node(depth + 1)?;
+            self.pos += 1;
+            let node = self.parse_node(depth + 1)?;
             members.push(Member { name, name_span, node });
             self.skip_whitespace();
             match self.peek() {
-                b',' => self.at += 1,
+                b',' => self.pos += 1,
                 b'}' => {
-                    self.at += 1;
+                    self.pos += 1;
                     return Ok(NodeKind::Object(members));
                 }
                 _ => return Err(self.error("A comma or the closing brace of the object is expected here.")),
@@ -155,21 +155,21 @@ impl Reader<'_> {
         }
     }
 
-    fn array(&mut self, depth: usize) -> ParseResult<NodeKind> {
-        self.at += 1;
+    fn parse_array(&mut self, depth: usize) -> ParseResult<NodeKind> {
+        self.pos += 1;
         let mut items = Vec::new();
         self.skip_whitespace();
         if self.peek() == b']' {
-            self.at += 1;
+            self.pos += 1;
             return Ok(NodeKind::Array(items));
         }
         loop {
-            items.push(self.node(depth + 1)?);
+            items.push(self.parse_node(depth + 1)?);
             self.skip_whitespace();
             match self.peek() {
-                b',' => self.at += 1,
+                b',' => self.pos += 1,
                 b']' => {
-                    self.at += 1;
+                    self.pos += 1;
                     return Ok(NodeKind::Array(items));
                 }
                 _ => return Err(self.error("A comma or the closing bracket of the list is expected here.")),
@@ -177,37 +177,37 @@ impl Reader<'_> {
         }
     }
 
-    fn number(&mut self) -> ParseResult<NodeKind> {
-        let start = self.at;
+    fn parse_number(&mut self) -> ParseResult<NodeKind> {
+        let start = self.pos;
         while matches!(self.peek(), b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E') {
-            self.at += 1;
+            self.pos += 1;
         }
-        let number = self.source.get(start..self.at).and_then(Number::parse);
+        let number = self.source.get(start..self.pos).and_then(Number::parse);
         number.map(NodeKind::Number).ok_or_else(|| {
-            Problem::new(Span::new(start, self.at), "Invalid JSON", "This is not a number, or one of too many digits.")
+            Problem::new(Span::new(start, self.pos), "Invalid JSON", "This is not a number, or one of too many digits.")
         })
     }
 
-    fn text_literal(&mut self) -> ParseResult<String> {
-        let start = self.at;
-        self.at += 1;
+    fn parse_string(&mut self) -> ParseResult<String> {
+        let start = self.pos;
+        self.pos += 1;
         let mut out = String::new();
         loop {
-            let from = self.at;
+            let from = self.pos;
             while !matches!(self.peek(), b'"' | b'\\' | 0..=0x1f) {
-                self.at += 1;
+                self.pos += 1;
             }
-            out.push_str(self.source.get(from..self.at).unwrap_or_default());
+            out.push_str(self.source.get(from..self.pos).unwrap_or_default());
             match self.peek() {
                 b'"' => {
-                    self.at += 1;
+                    self.pos += 1;
                     return Ok(out);
                 }
                 b'\\' => {
-                    self.at += 1;
-                    out.push(self.escape()?);
+                    self.pos += 1;
+                    out.push(self.parse_escape()?);
                 }
-                _ if self.at >= self.text.len() => {
+                _ if self.pos >= self.bytes.len() => {
                     return Err(Problem::new(
                         Span::new(start, start + 1),
                         "Unexpected end of JSON",
@@ -219,9 +219,9 @@ impl Reader<'_> {
         }
     }
 
-    fn escape(&mut self) -> ParseResult<char> {
+    fn parse_escape(&mut self) -> ParseResult<char> {
         let letter = self.peek();
-        self.at += 1;
+        self.pos += 1;
         Ok(match letter {
             b'"' => '"',
             b'\\' => '\\',
@@ -232,32 +232,34 @@ impl Reader<'_> {
             b'r' => '\r',
             b't' => '\t',
             b'u' => {
-                let first = self.hex()?;
-                if (0xd800..0xdc00).contains(&first) && self.text[self.at..].starts_with(b"\\u") {
-                    let checkpoint = self.at;
-                    self.at += 2;
-                    let second = self.hex()?;
+                let first = self.parse_hex()?;
+                if (0xd800..0xdc00).contains(&first) && self.bytes[self.pos..].starts_with(b"\\u") {
+                    let checkpoint = self.pos;
+                    self.pos += 2;
+                    let second = self.parse_hex()?;
                     if (0xdc00..0xe000).contains(&second) {
                         let code = 0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00);
                         return Ok(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
                     }
-                    self.at = checkpoint;
+                    self.pos = checkpoint;
                 }
                 char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER)
             }
             _ => {
-                self.at -= 1;
+                self.pos -= 1;
                 return Err(self.error("This is not a valid JSON escape sequence."));
             }
         })
     }
 
-    fn hex(&mut self) -> ParseResult<u32> {
-        let digits =
-            self.source.get(self.at..self.at + 4).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    fn parse_hex(&mut self) -> ParseResult<u32> {
+        let digits = self
+            .source
+            .get(self.pos..self.pos + 4)
+            .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let code = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
         let code = code.ok_or_else(|| self.error("Four hexadecimal digits must follow \\u."))?;
-        self.at += 4;
+        self.pos += 4;
         Ok(code)
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::diagnostic::ParseResult;
-use crate::json::{Member, Node, NodeKind, read};
+use crate::json::{Member, Node, NodeKind, parse};
 use crate::native;
 use crate::schema::{BlockSchema, Content, FILE, Schema};
 use crate::source::Span;
@@ -17,26 +17,26 @@ pub(crate) fn is_json(source: &str) -> bool {
 
 /// Parses a job file.
 pub(crate) fn parse_body(source: &str) -> ParseResult<Body> {
-    let node = read(source)?;
-    body(&node, Content::Schema(&FILE))
+    let node = parse(source)?;
+    convert_body(&node, Content::Schema(&FILE))
 }
 
 /// Parses a variable file, in which each member is a variable.
 pub(crate) fn parse_attributes(source: &str) -> ParseResult<Body> {
-    body(&read(source)?, Content::Free)
+    convert_body(&parse(source)?, Content::Schemaless)
 }
 
-fn body(node: &Node, content: Content) -> ParseResult<Body> {
+fn convert_body(node: &Node, content: Content) -> ParseResult<Body> {
     let mut items = Vec::new();
     match &node.kind {
         NodeKind::Object(members) => {
             for member in members {
-                self::member(member, content, &mut items)?;
+                convert_member(member, content, &mut items)?;
             }
         }
         NodeKind::Array(nodes) => {
             for node in nodes {
-                items.extend(body(node, content)?.items);
+                items.extend(convert_body(node, content)?.items);
             }
         }
         _ => {}
@@ -44,31 +44,31 @@ fn body(node: &Node, content: Content) -> ParseResult<Body> {
     Ok(Body { items })
 }
 
-fn member(member: &Member, content: Content, items: &mut Vec<Item>) -> ParseResult<()> {
-    let Content::Schema(schema) = content else { return attribute(member, items) };
-    let structured = matches!(member.node.kind, NodeKind::Object(_) | NodeKind::Array(_));
+fn convert_member(member: &Member, content: Content, items: &mut Vec<Item>) -> ParseResult<()> {
+    let Content::Schema(schema) = content else { return convert_attribute(member, items) };
+    let is_structured = matches!(member.node.kind, NodeKind::Object(_) | NodeKind::Array(_));
     match schema.block(&member.name) {
         _ if member.name == "//" => Ok(()),
         _ if matches!(member.node.kind, NodeKind::Null) => Ok(()),
-        Some(inner) if structured => {
+        Some(nested) if is_structured => {
             let mut labels = Vec::new();
-            blocks(
+            convert_blocks(
                 &member.name,
                 member.name_span,
-                inner.content,
-                inner.labels().len(),
+                nested.content,
+                nested.labels().len(),
                 &member.node,
                 &mut labels,
                 items,
             )
         }
-        None if member.name == "dynamic" => dynamic(schema, &member.node, items),
-        _ => attribute(member, items),
+        None if member.name == "dynamic" => convert_dynamic(schema, &member.node, items),
+        _ => convert_attribute(member, items),
     }
 }
 
 /// Converts the blocks of one type: one level of objects per label, and lists for repeated blocks.
-fn blocks(
+fn convert_blocks(
     kind: &str,
     kind_span: Span,
     content: Content,
@@ -79,18 +79,18 @@ fn blocks(
 ) -> ParseResult<()> {
     match &node.kind {
         NodeKind::Array(nodes) => {
-            nodes.iter().try_for_each(|node| blocks(kind, kind_span, content, label_count, node, labels, items))
+            nodes.iter().try_for_each(|node| convert_blocks(kind, kind_span, content, label_count, node, labels, items))
         }
         NodeKind::Object(members) if labels.len() < label_count => members.iter().try_for_each(|member| {
             labels.push(Label { text: member.name.clone(), span: member.name_span });
-            let result = blocks(kind, kind_span, content, label_count, &member.node, labels, items);
+            let result = convert_blocks(kind, kind_span, content, label_count, &member.node, labels, items);
             labels.pop();
             result
         }),
         NodeKind::Object(_) => {
             // Errors point at the label, which distinguishes this block from others of its type.
             let kind_span = labels.first().map_or(kind_span, |label| label.span);
-            let body = body(node, content)?;
+            let body = convert_body(node, content)?;
             items.push(Item::Block(Block {
                 kind: kind.to_owned(),
                 kind_span,
@@ -105,29 +105,31 @@ fn blocks(
 }
 
 /// Converts `"dynamic": {"port": {"for_each": …, "labels": …, "content": {…}}}`.
-fn dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
+fn convert_dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
     match &node.kind {
-        NodeKind::Array(nodes) => nodes.iter().try_for_each(|node| dynamic(schema, node, items)),
+        NodeKind::Array(nodes) => nodes.iter().try_for_each(|node| convert_dynamic(schema, node, items)),
         NodeKind::Object(members) => members.iter().try_for_each(|member| {
-            let content = schema.block(&member.name).map_or(Content::Free, |inner: &BlockSchema| inner.content);
-            dynamic_blocks(member, content, &member.node, items)
+            let content = schema.block(&member.name).map_or(Content::Schemaless, |nested: &BlockSchema| nested.content);
+            convert_dynamic_blocks(member, content, &member.node, items)
         }),
         _ => Ok(()),
     }
 }
 
-fn dynamic_blocks(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
+fn convert_dynamic_blocks(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
     let members = match &node.kind {
-        NodeKind::Array(nodes) => return nodes.iter().try_for_each(|node| dynamic_blocks(kind, content, node, items)),
+        NodeKind::Array(nodes) => {
+            return nodes.iter().try_for_each(|node| convert_dynamic_blocks(kind, content, node, items));
+        }
         NodeKind::Object(members) => members,
         _ => return Ok(()),
     };
     let mut parts = Vec::new();
     for member in members {
         if member.name == "content" {
-            blocks("content", member.name_span, content, 0, &member.node, &mut Vec::new(), &mut parts)?;
+            convert_blocks("content", member.name_span, content, 0, &member.node, &mut Vec::new(), &mut parts)?;
         } else {
-            attribute(member, &mut parts)?;
+            convert_attribute(member, &mut parts)?;
         }
     }
     let label = Label { text: kind.name.clone(), span: kind.name_span };
@@ -142,21 +144,21 @@ fn dynamic_blocks(kind: &Member, content: Content, node: &Node, items: &mut Vec<
     Ok(())
 }
 
-fn attribute(member: &Member, items: &mut Vec<Item>) -> ParseResult<()> {
+fn convert_attribute(member: &Member, items: &mut Vec<Item>) -> ParseResult<()> {
     let span = member.name_span.to(member.node.span);
-    let value = expression(&member.node)?;
+    let value = convert_expression(&member.node)?;
     items.push(Item::Attribute(Attribute { name: member.name.clone(), name_span: member.name_span, span, value }));
     Ok(())
 }
 
 /// Converts JSON to an expression, parsing strings as templates.
-fn expression(node: &Node) -> ParseResult<Expression> {
+fn convert_expression(node: &Node) -> ParseResult<Expression> {
     let kind = match &node.kind {
         NodeKind::Null => Kind::Null,
         NodeKind::Bool(bool) => Kind::Bool(*bool),
         NodeKind::Number(number) => Kind::Number(number.clone()),
         NodeKind::Text(text) => return native::parse_template(text, node.span),
-        NodeKind::Array(nodes) => Kind::List(nodes.iter().map(expression).collect::<ParseResult<_>>()?),
+        NodeKind::Array(nodes) => Kind::List(nodes.iter().map(convert_expression).collect::<ParseResult<_>>()?),
         NodeKind::Object(members) => {
             let items = members.iter().map(|member| {
                 let key = if member.name.contains("${") || member.name.contains("%{") {
@@ -164,7 +166,7 @@ fn expression(node: &Node) -> ParseResult<Expression> {
                 } else {
                     Expression { span: member.name_span, kind: Kind::Text(Arc::from(member.name.as_str())) }
                 };
-                Ok((key, expression(&member.node)?))
+                Ok((key, convert_expression(&member.node)?))
             });
             Kind::Object(items.collect::<ParseResult<_>>()?)
         }

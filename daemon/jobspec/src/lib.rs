@@ -12,7 +12,7 @@ pub mod expression;
 mod functions;
 mod json;
 mod json_body;
-mod line_ends;
+mod line_endings;
 mod locate;
 mod node;
 mod rules;
@@ -35,7 +35,7 @@ use diagnostic::Problem;
 pub use diagnostic::{Diagnostic, Errors};
 use evaluate::{Evaluator, Scope};
 pub use functions::names as function_names;
-pub use locate::{Fault, locate};
+pub use locate::{TaskError, locate};
 use node::Node;
 use source::{File, Span};
 use tree::{Body, Item};
@@ -99,9 +99,9 @@ pub trait Files {
     /// Lists all regular files below `dir`, as relative paths separated by `/`.
     fn list(&self, dir: &str) -> Result<Vec<String>, FileError>;
     /// Returns the home directory, for `~`.
-    fn home(&self) -> Option<String>;
+    fn home_dir(&self) -> Option<String>;
     /// Returns the base directory of relative paths.
-    fn current(&self) -> String;
+    fn current_dir(&self) -> String;
 }
 
 /// The options of [`parse`].
@@ -141,9 +141,9 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
     }
     let text = &*nomadd_text::normalize(source.text);
     let file = File::new(source.name, text);
-    let fail = |problem| Errors::from(Diagnostic::at(&file, problem));
+    let to_errors = |problem| Errors::from(Diagnostic::from_problem(&file, problem));
     if options.dialect == Dialect::Hcl1 {
-        return evaluate(&hcl1::parse_body(text).map_err(fail)?, &file, decode::Dialect::Hcl1, options);
+        return evaluate(&hcl1::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Hcl1, options);
     }
     if json_body::is_json(text) {
         if is_api_json(text) {
@@ -151,29 +151,30 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
                 "This is a job in the JSON format of the API, not a job file; use -json, or send it to /v1/jobs.";
             return Err(Diagnostic::without_position(source.name, "Missing job block", detail.to_owned()).into());
         }
-        return evaluate(&json_body::parse_body(text).map_err(fail)?, &file, decode::Dialect::Json, options);
+        return evaluate(&json_body::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Json, options);
     }
     let problem = match native::parse_body(text) {
         Ok(body) => {
             let mut parsed = evaluate(&body, &file, decode::Dialect::Hcl2, options)?;
-            let warning = line_ends::check_file(&file).or_else(|| line_ends::check_scripts(&parsed.job, &file));
+            let warning = line_endings::check_file(&file).or_else(|| line_endings::check_scripts(&parsed.job, &file));
             parsed.warnings.extend(warning);
             return Ok(parsed);
         }
         Err(problem) => problem,
     };
     // Report the HCL2 error unless the file is valid HCL1, because most files are meant to be HCL2.
-    let may_be_hcl1 = !native::ONLY_HCL2.contains(&&*problem.summary);
-    let mut errors = fail(problem);
+    let may_be_hcl1 = !native::HCL2_ONLY_ERRORS.contains(&&*problem.summary);
+    let mut errors = to_errors(problem);
     let hcl1_body = hcl1::parse_body(text).ok().filter(|body| may_be_hcl1 && hcl1::has_no_hcl2_features(body));
     let mut parsed = match hcl1_body.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
         Some(Ok(parsed)) => parsed,
         Some(Err(hcl1_errors)) => {
-            if let (Some(error), Some(other)) =
-                (errors.0.first_mut(), hcl1_errors.0.first().filter(|other| other.line > 0))
+            if let (Some(error), Some(hcl1_error)) =
+                (errors.0.first_mut(), hcl1_errors.0.first().filter(|hcl1_error| hcl1_error.line > 0))
             {
-                let earlier = error.suggestion.take().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
-                error.suggestion = Some(format!("{earlier}if this file is HCL1, its error is: {}", other.headline()));
+                let existing_hint = error.suggestion.take().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
+                error.suggestion =
+                    Some(format!("{existing_hint}if this file is HCL1, its error is: {}", hcl1_error.headline()));
             }
             return Err(errors);
         }
@@ -195,7 +196,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
 
 fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Options<'_>) -> Result<Parsed, Errors> {
     let evaluator = Evaluator::new(options.files, options.now, options.seed);
-    let (values, mut warnings) = variables::collect(body, file, options, &evaluator).map_err(Errors)?;
+    let (values, mut warnings) = variables::resolve(body, file, options, &evaluator).map_err(Errors)?;
     let mut decoder = Decoder { evaluator: &evaluator, file, dialect, problems: Vec::new(), warnings: Vec::new() };
     let job = decode_job(body, &mut decoder);
     let Decoder { mut problems, warnings: decoder_warnings, dialect, .. } = decoder;
@@ -211,19 +212,20 @@ fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Op
     }
     problems.sort_by_key(|problem| problem.span);
     problems.dedup_by(|a, b| a.span == b.span && a.summary == b.summary && a.detail == b.detail);
-    let fail =
-        |problems: Vec<Problem>| Errors(problems.into_iter().map(|problem| Diagnostic::at(file, problem)).collect());
+    let to_errors = |problems: Vec<Problem>| {
+        Errors(problems.into_iter().map(|problem| Diagnostic::from_problem(file, problem)).collect())
+    };
     let mut job = match job {
         Ok(job) if problems.is_empty() => job,
         Err(errors) if problems.is_empty() => return Err(errors),
-        _ => return Err(fail(problems)),
+        _ => return Err(to_errors(problems)),
     };
-    rules::after_job(&mut job, dialect, &evaluator).map_err(|problem| fail(vec![problem]))?;
+    rules::apply_job_rules(&mut job, dialect, &evaluator).map_err(|problem| to_errors(vec![problem]))?;
     let span = job.span;
     let mut block_positions = BTreeMap::new();
     let json = job.into_json(file, "", &mut block_positions);
     let job: Job = serde_json::from_value(json).map_err(|error| {
-        Errors::from(Diagnostic::at(
+        Errors::from(Diagnostic::from_problem(
             file,
             Problem::new(span, "Unsuitable value", format!("This job cannot be read: {error}.")),
         ))
@@ -242,7 +244,7 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
             Item::Block(block) => match block.kind.as_str() {
                 "job" => jobs.push(block),
                 "variable" | "variables" | "locals" if dialect != decode::Dialect::Hcl1 => {}
-                kind => decoder.unknown_block(&schema::FILE, kind, block.kind_span),
+                kind => decoder.report_unknown_block(&schema::FILE, kind, block.kind_span),
             },
             Item::Attribute(attribute) => {
                 let detail = format!(
@@ -253,23 +255,23 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
             }
         }
     }
-    let Some((block, others)) = jobs.split_first() else {
+    let Some((block, duplicates)) = jobs.split_first() else {
         // A file of another kind has an error in every line, so report only this one, unless "job" is misspelt.
         decoder.problems.retain(|problem| problem.detail.contains("Did you mean \"job\"?"));
         let detail = "A job file has one block of the form: job \"name\" { … }".to_owned();
         return Err(Diagnostic::without_position(decoder.file.name, "Missing job block", detail).into());
     };
-    for other in others {
+    for duplicate in duplicates {
         let detail = format!(
             "Only one job block is allowed. Another was defined at {}.",
             decoder.file.format_span(block.head())
         );
-        decoder.report(Problem::new(other.head(), "Duplicate job block", detail));
+        decoder.report(Problem::new(duplicate.head(), "Duplicate job block", detail));
     }
     let Some(schema::Content::Schema(schema)) = schema::FILE.block("job").map(|inner| inner.content) else {
         return Ok(Node::new(block.head()));
     };
-    let mut job = decoder.block(schema, &BlockInstance::from_block(block), &Scope::root(&[]));
+    let mut job = decoder.decode_block(schema, &BlockInstance::from_block(block), &Scope::root(&[]));
     if let Some(label) = block.labels.first() {
         job.set("Label", Json::from(label.text.clone()));
     }
@@ -311,13 +313,13 @@ pub fn parse_json_job(text: &str) -> Result<Job, JsonJobError> {
     }
     let text = &*nomadd_text::normalize(text);
     let json =
-        serde_json::from_str(text).map_err(|error| match json::read(text).map_err(|e| e.suggestion.clone()) {
+        serde_json::from_str(text).map_err(|error| match json::parse(text).map_err(|e| e.suggestion.clone()) {
             Err(Some(hint)) => JsonJobError::Lookalike { error, hint },
             _ => JsonJobError::Json(error),
         })?;
     let Json::Object(mut object) = json else { return Err(JsonJobError::NotAnObject) };
-    let wrapped = object.keys().find(|key| key.eq_ignore_ascii_case("Job")).cloned();
-    match wrapped.and_then(|key| object.remove(&key)) {
+    let wrapper_key = object.keys().find(|key| key.eq_ignore_ascii_case("Job")).cloned();
+    match wrapper_key.and_then(|key| object.remove(&key)) {
         Some(job @ Json::Object(_)) => Ok(serde_json::from_value(job)?),
         Some(_) => Err(JsonJobError::NotAnObject),
         None => Ok(serde_json::from_value(Json::Object(object))?),

@@ -10,18 +10,18 @@ use crate::{Source, hcl1, json_body, native};
 
 /// A validation error of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault<'a> {
+pub struct TaskError<'a> {
     pub group: &'a str,
     pub task: &'a str,
     /// The path from the task to the invalid key, such as `config`, `mount`, `source`.
     pub path: Vec<&'a str>,
     /// The error message.
-    pub text: &'a str,
+    pub message: &'a str,
 }
 
 /// Returns the errors as diagnostics in a file that `parse` has accepted. A missing or ambiguous key gets the position
 /// of its enclosing block. An error whose task cannot be identified is omitted.
-pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
+pub fn locate(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
     let text = &*nomadd_text::normalize(source.text);
     let body = match json_body::is_json(text) {
         true => json_body::parse_body(text),
@@ -30,37 +30,37 @@ pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
     };
     let body = body.unwrap_or_default();
     let file = File::new(source.name, text);
-    let reported = faults.iter().filter_map(|fault| {
-        let span = span(&body, fault)?;
-        Some(Diagnostic::at(&file, Problem::new(span, "Invalid task", fault.text)))
+    let diagnostics = errors.iter().filter_map(|error| {
+        let span = find_span(&body, error)?;
+        Some(Diagnostic::from_problem(&file, Problem::new(span, "Invalid task", error.message)))
     });
-    Errors(reported.collect())
+    Errors(diagnostics.collect())
 }
 
-fn span(body: &Body, fault: &Fault<'_>) -> Option<Span> {
-    let job = Part { span: Span::default(), body: Some(body) }.child("job", None)?;
+fn find_span(body: &Body, error: &TaskError<'_>) -> Option<Span> {
+    let job = Element { find_span: Span::default(), body: Some(body) }.child("job", None)?;
     // A task directly in the job forms its own group.
-    let group = job.child("group", Some(fault.group)).unwrap_or(job);
-    let mut part = group.child("task", Some(fault.task))?;
-    for name in &fault.path {
-        let Some(inner) = part.child(name, None) else { break };
-        part = inner;
+    let group = job.child("group", Some(error.group)).unwrap_or(job);
+    let mut element = group.child("task", Some(error.task))?;
+    for name in &error.path {
+        let Some(child) = element.child(name, None) else { break };
+        element = child;
     }
-    Some(part.span)
+    Some(element.find_span)
 }
 
 /// A block or an argument.
 #[derive(Clone, Copy)]
-struct Part<'t> {
+struct Element<'t> {
     /// The span of its name.
-    span: Span,
+    find_span: Span,
     /// The body, if it is a block.
     body: Option<&'t Body>,
 }
 
-impl<'t> Part<'t> {
+impl<'t> Element<'t> {
     fn from_block(block: &'t Block) -> Self {
-        Self { span: block.head(), body: Some(&block.body) }
+        Self { find_span: block.head(), body: Some(&block.body) }
     }
 
     /// Returns the child with this name and, if given, label, provided that it is unique. A dynamic block matches any
@@ -69,7 +69,7 @@ impl<'t> Part<'t> {
         let has_label = |block: &Block, label: &str| block.labels.first().is_some_and(|first| first.text == label);
         let mut found = self.body?.items.iter().filter_map(|item| match item {
             Item::Attribute(attribute) => {
-                (attribute.name == name).then_some(Self { span: attribute.name_span, body: None })
+                (attribute.name == name).then_some(Self { find_span: attribute.name_span, body: None })
             }
             Item::Block(block) if block.kind == "dynamic" && has_label(block, name) => {
                 Self::from_block(block).child("content", None)

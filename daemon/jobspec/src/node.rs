@@ -14,10 +14,10 @@ pub(crate) struct Node {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Field {
-    Plain(Json),
-    One(Node),
-    Many(Vec<Node>),
-    Keyed(Vec<(String, Node)>),
+    Value(Json),
+    Block(Node),
+    Blocks(Vec<Node>),
+    KeyedBlocks(Vec<(String, Node)>),
 }
 
 impl Node {
@@ -26,7 +26,7 @@ impl Node {
     }
 
     fn get(&self, name: &str) -> Option<&Field> {
-        self.fields.iter().find(|(known, _)| *known == name).map(|(_, field)| field)
+        self.fields.iter().find(|(field_name, _)| *field_name == name).map(|(_, field)| field)
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -35,21 +35,21 @@ impl Node {
 
     pub fn text(&self, name: &str) -> Option<&str> {
         match self.get(name) {
-            Some(Field::Plain(Json::String(text))) => Some(text),
+            Some(Field::Value(Json::String(text))) => Some(text),
             _ => None,
         }
     }
 
     pub fn bool(&self, name: &str) -> Option<bool> {
         match self.get(name) {
-            Some(Field::Plain(Json::Bool(bool))) => Some(*bool),
+            Some(Field::Value(Json::Bool(bool))) => Some(*bool),
             _ => None,
         }
     }
 
     pub fn integer(&self, name: &str) -> Option<i64> {
         match self.get(name) {
-            Some(Field::Plain(json)) => json.as_i64(),
+            Some(Field::Value(json)) => json.as_i64(),
             _ => None,
         }
     }
@@ -57,24 +57,24 @@ impl Node {
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> u64 {
         let fields = self.fields.iter().map(|(_, field)| match field {
-            Field::Plain(json) => size(json),
-            Field::One(node) => node.size(),
-            Field::Many(nodes) => nodes.iter().map(Self::size).sum(),
-            Field::Keyed(nodes) => nodes.iter().map(|(key, node)| key.len() as u64 + node.size()).sum(),
+            Field::Value(json) => size(json),
+            Field::Block(node) => node.size(),
+            Field::Blocks(nodes) => nodes.iter().map(Self::size).sum(),
+            Field::KeyedBlocks(nodes) => nodes.iter().map(|(key, node)| key.len() as u64 + node.size()).sum(),
         });
         fields.fold(64, |sum, field| sum + 64 + field)
     }
 
     /// Sets or replaces a value. A field without an API name is dropped.
     pub fn set(&mut self, name: &'static str, json: Json) {
-        self.put(name, Field::Plain(json));
+        self.set_field(name, Field::Value(json));
     }
 
-    pub fn put(&mut self, name: &'static str, field: Field) {
+    pub fn set_field(&mut self, name: &'static str, field: Field) {
         if name.is_empty() {
             return;
         }
-        match self.fields.iter_mut().find(|(known, _)| *known == name) {
+        match self.fields.iter_mut().find(|(field_name, _)| *field_name == name) {
             Some((_, old)) => *old = field,
             None => self.fields.push((name, field)),
         }
@@ -89,37 +89,37 @@ impl Node {
 
     /// Appends a block to a field.
     pub fn append(&mut self, name: &'static str, field: Field) {
-        match (self.fields.iter_mut().find(|(known, _)| *known == name), field) {
-            (Some((_, Field::Many(all))), Field::Many(more)) => all.extend(more),
-            (Some((_, Field::Keyed(all))), Field::Keyed(more)) => all.extend(more),
+        match (self.fields.iter_mut().find(|(field_name, _)| *field_name == name), field) {
+            (Some((_, Field::Blocks(existing))), Field::Blocks(added)) => existing.extend(added),
+            (Some((_, Field::KeyedBlocks(existing))), Field::KeyedBlocks(added)) => existing.extend(added),
             (Some((_, old)), field) => *old = field,
-            (None, field) => self.put(name, field),
+            (None, field) => self.set_field(name, field),
         }
     }
 
     pub fn take(&mut self, name: &str) -> Option<Field> {
-        let at = self.fields.iter().position(|(known, _)| *known == name)?;
-        Some(self.fields.remove(at).1)
+        let index = self.fields.iter().position(|(field_name, _)| *field_name == name)?;
+        Some(self.fields.remove(index).1)
     }
 
-    pub fn take_one(&mut self, name: &str) -> Option<Node> {
+    pub fn take_block(&mut self, name: &str) -> Option<Node> {
         match self.take(name) {
-            Some(Field::One(node)) => Some(node),
+            Some(Field::Block(node)) => Some(node),
             _ => None,
         }
     }
 
-    pub fn take_many(&mut self, name: &str) -> Vec<Node> {
+    pub fn take_blocks(&mut self, name: &str) -> Vec<Node> {
         match self.take(name) {
-            Some(Field::Many(nodes)) => nodes,
+            Some(Field::Blocks(nodes)) => nodes,
             _ => Vec::new(),
         }
     }
 
     /// Returns the blocks of a repeatable field.
-    pub fn many_mut(&mut self, name: &str) -> &mut [Node] {
-        match self.fields.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, Field::Many(nodes))) => nodes,
+    pub fn blocks_mut(&mut self, name: &str) -> &mut [Node] {
+        match self.fields.iter_mut().find(|(field_name, _)| *field_name == name) {
+            Some((_, Field::Blocks(nodes))) => nodes,
             _ => &mut [],
         }
     }
@@ -136,9 +136,9 @@ impl Node {
         let mut map = Map::new();
         for (name, field) in self.fields {
             let json = match field {
-                Field::Plain(json) => json,
-                Field::One(node) => node.into_json(file, &child_path(name), block_positions),
-                Field::Many(nodes) => {
+                Field::Value(json) => json,
+                Field::Block(node) => node.into_json(file, &child_path(name), block_positions),
+                Field::Blocks(nodes) => {
                     let nodes = nodes.into_iter().enumerate();
                     Json::Array(
                         nodes
@@ -148,7 +148,7 @@ impl Node {
                             .collect(),
                     )
                 }
-                Field::Keyed(nodes) => {
+                Field::KeyedBlocks(nodes) => {
                     let nodes = nodes.into_iter().map(|(key, node)| {
                         let json = node.into_json(file, &format!("{}[{key}]", child_path(name)), block_positions);
                         (key, json)

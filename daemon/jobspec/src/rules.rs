@@ -10,8 +10,8 @@ use crate::node::{Field, Node};
 use crate::schema::BlockSchema;
 
 /// Applies the rules of one block, right after it was decoded.
-pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
-    match inner.api {
+pub(crate) fn apply_block_rules(schema: &BlockSchema, block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
+    match schema.api {
         "Constraints" | "Affinities" => expand_operator_shorthand(node),
         "Networks" => reserve_ports(node),
         "Vault" => {
@@ -32,8 +32,8 @@ pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: 
             node.set_default("RunOnFirstRender", Json::Bool(false));
         }
         "Periodic" if node.has("Spec") || node.has("Specs") => node.set("SpecType", Json::from("cron")),
-        "Scaling" => return group_scaling(block, node),
-        "ScalingPolicies" => return task_scaling(block, node),
+        "Scaling" => return check_group_scaling(block, node),
+        "ScalingPolicies" => return check_task_scaling(block, node),
         _ => {}
     }
     Ok(())
@@ -41,10 +41,10 @@ pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: 
 
 /// Expands a shorthand such as `version = ">= 3"` into an operator and targets.
 fn expand_operator_shorthand(node: &mut Node) {
-    for shortcut in ["version", "semver", "regexp", "set_contains", "set_contains_all", "set_contains_any"] {
-        if let Some(Field::Plain(value)) = node.take(shortcut) {
+    for shorthand in ["version", "semver", "regexp", "set_contains", "set_contains_all", "set_contains_any"] {
+        if let Some(Field::Value(value)) = node.take(shorthand) {
             node.set("RTarget", value);
-            node.set("Operand", Json::from(shortcut));
+            node.set("Operand", Json::from(shorthand));
         }
     }
     if let Some(distinct) = node.bool("distinct_hosts") {
@@ -52,7 +52,7 @@ fn expand_operator_shorthand(node: &mut Node) {
         node.set("RTarget", Json::from(if distinct { "true" } else { "false" }));
         node.set("Operand", Json::from("distinct_hosts"));
     }
-    if let Some(Field::Plain(value)) = node.take("distinct_property") {
+    if let Some(Field::Value(value)) = node.take("distinct_property") {
         node.set("LTarget", value);
         node.set("Operand", Json::from("distinct_property"));
     }
@@ -63,19 +63,19 @@ fn expand_operator_shorthand(node: &mut Node) {
 
 /// Moves ports with a static number to the reserved ports.
 fn reserve_ports(node: &mut Node) {
-    let mut reserved = node.take_many("ReservedPorts");
+    let mut reserved = node.take_blocks("ReservedPorts");
     let mut dynamic = Vec::new();
-    for port in node.take_many("DynamicPorts") {
+    for port in node.take_blocks("DynamicPorts") {
         if port.integer("Value").is_some_and(|value| value > 0) { reserved.push(port) } else { dynamic.push(port) }
     }
     for (name, ports) in [("ReservedPorts", reserved), ("DynamicPorts", dynamic)] {
         if !ports.is_empty() {
-            node.put(name, Field::Many(ports));
+            node.set_field(name, Field::Blocks(ports));
         }
     }
 }
 
-fn group_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
+fn check_group_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     if node.text("Type").is_some_and(|kind| kind != "horizontal") {
         let detail = format!(
             "Invalid policy type, expected \"horizontal\" but found {:?}",
@@ -91,7 +91,7 @@ fn group_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> 
     Ok(())
 }
 
-fn task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
+fn check_task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     let Some(label) = block.labels.first() else { return Ok(()) };
     node.take("name");
     let kind = match label.text.to_lowercase().as_str() {
@@ -105,8 +105,8 @@ fn task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
             ));
         }
     };
-    if let Some(given) = node.text("Type").filter(|given| *given != kind) {
-        let detail = format!("Invalid policy type, expected {kind:?} but found {given:?}");
+    if let Some(actual) = node.text("Type").filter(|actual| *actual != kind) {
+        let detail = format!("Invalid policy type, expected {kind:?} but found {actual:?}");
         return Err(Problem::new(block.head, "Invalid scaling policy type", detail));
     }
     node.set("Type", Json::from(kind));
@@ -114,7 +114,7 @@ fn task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
 }
 
 /// Applies the job-level rules. In HCL1 files, groups get the default Consul cluster, as Nomad's HCL1 parser gave them.
-pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> ParseResult<()> {
+pub(crate) fn apply_job_rules(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> ParseResult<()> {
     job.set_default("ID", Json::from(""));
     if !job.has("Name")
         && let Some(label) = job.text("Label").map(str::to_owned)
@@ -122,16 +122,17 @@ pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<
         job.set("Name", Json::from(label));
     }
     job.take("Label");
-    let implicit = job.take_many("Tasks").into_iter().map(implicit_group);
-    let groups: Vec<Node> = implicit.chain(job.take_many("TaskGroups")).collect();
-    let (job_vault, job_secrets) = (job.take_one("Vault"), job.take_many("Secrets"));
-    let groups = groups.into_iter().map(|group| inherit(group, job_vault.as_ref(), &job_secrets, evaluator));
+    let implicit = job.take_blocks("Tasks").into_iter().map(implicit_group);
+    let groups: Vec<Node> = implicit.chain(job.take_blocks("TaskGroups")).collect();
+    let (job_vault, job_secrets) = (job.take_block("Vault"), job.take_blocks("Secrets"));
+    let groups =
+        groups.into_iter().map(|group| inherit_vault_and_secrets(group, job_vault.as_ref(), &job_secrets, evaluator));
     let mut groups = groups.collect::<ParseResult<Vec<Node>>>()?;
     for group in groups.iter_mut().filter(|group| dialect == Dialect::Hcl1 && !group.has("Consul")) {
         group.set("Consul", json!({ "Cluster": "default" }));
     }
     if !groups.is_empty() {
-        job.put("TaskGroups", Field::Many(groups));
+        job.set_field("TaskGroups", Field::Blocks(groups));
     }
     Ok(())
 }
@@ -140,32 +141,33 @@ pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<
 fn implicit_group(task: Node) -> Node {
     let mut group = Node::new(task.span);
     group.set("Name", Json::from(task.text("Name").unwrap_or_default()));
-    group.put("Tasks", Field::Many(vec![task]));
+    group.set_field("Tasks", Field::Blocks(vec![task]));
     group
 }
 
 /// Gives each task the nearest Vault block, without merging, and appends the job's secrets.
-fn inherit(
+fn inherit_vault_and_secrets(
     mut group: Node,
     job_vault: Option<&Node>,
     job_secrets: &[Node],
     evaluator: &Evaluator<'_>,
 ) -> ParseResult<Node> {
-    let group_vault = group.take_one("Vault");
+    let group_vault = group.take_block("Vault");
     let vault = group_vault.as_ref().or(job_vault);
-    let secrets = group.take_many("Secrets");
-    for task in group.many_mut("Tasks") {
+    let secrets = group.take_blocks("Secrets");
+    for task in group.blocks_mut("Tasks") {
         if let (Some(vault), false) = (vault, task.has("Vault")) {
-            task.put("Vault", Field::One(vault.clone()));
+            task.set_field("Vault", Field::Block(vault.clone()));
         }
-        let mut all = task.take_many("Secrets");
+        let mut task_secrets = task.take_blocks("Secrets");
         // As in Nomad 2.0.5, a task with its own secrets gets a second copy of them instead of the group's.
-        let from_group = if all.is_empty() || secrets.is_empty() { secrets.clone() } else { all.clone() };
-        all.extend(from_group.into_iter().chain(job_secrets.iter().cloned()));
-        if !all.is_empty() {
-            task.put("Secrets", Field::Many(all));
+        let from_group =
+            if task_secrets.is_empty() || secrets.is_empty() { secrets.clone() } else { task_secrets.clone() };
+        task_secrets.extend(from_group.into_iter().chain(job_secrets.iter().cloned()));
+        if !task_secrets.is_empty() {
+            task.set_field("Secrets", Field::Blocks(task_secrets));
         }
-        default_identity(task);
+        extract_default_identity(task);
         // Inherited blocks are copied into every task, so the copies are charged.
         evaluator.charge(task.span, task.size())?;
     }
@@ -173,16 +175,16 @@ fn inherit(
 }
 
 /// Moves the identity without a name, or named "default", to `Identity`. The others stay in the list.
-fn default_identity(task: &mut Node) {
+fn extract_default_identity(task: &mut Node) {
     if !task.has("Identities") {
         return;
     }
-    let (defaults, others): (Vec<Node>, Vec<Node>) = task
-        .take_many("Identities")
+    let (defaults, named): (Vec<Node>, Vec<Node>) = task
+        .take_blocks("Identities")
         .into_iter()
         .partition(|identity| matches!(identity.text("Name"), None | Some("" | "default")));
     if let Some(identity) = defaults.into_iter().next_back() {
-        task.put("Identity", Field::One(identity));
+        task.set_field("Identity", Field::Block(identity));
     }
-    task.put("Identities", Field::Many(others));
+    task.set_field("Identities", Field::Blocks(named));
 }

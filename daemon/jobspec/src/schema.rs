@@ -19,8 +19,8 @@ pub(crate) enum Kind {
     Unsigned,
     /// Nanoseconds, or text such as "1h10m".
     Duration,
-    Texts,
-    Integers,
+    TextList,
+    IntegerList,
     /// A map of strings.
     TextMap,
 }
@@ -54,13 +54,13 @@ pub(crate) enum Content {
     /// Any keys, with lists of strings as values.
     ListMap,
     /// Any arguments and nested blocks.
-    Free,
+    Schemaless,
 }
 
 pub(crate) struct BlockSchema {
     pub hcl: &'static str,
     pub api: &'static str,
-    pub count: Cardinality,
+    pub cardinality: Cardinality,
     pub content: Content,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Schema {
     pub arguments: &'static [Argument],
     pub blocks: &'static [BlockSchema],
     /// Arguments of older Nomad versions, which are dropped with a warning.
-    pub dropped: &'static [&'static str],
+    pub obsolete: &'static [&'static str],
 }
 
 impl Schema {
@@ -93,7 +93,7 @@ impl Schema {
 }
 
 const fn schema(arguments: &'static [Argument], blocks: &'static [BlockSchema]) -> Schema {
-    Schema { labels: &[], arguments, blocks, dropped: &[] }
+    Schema { labels: &[], arguments, blocks, obsolete: &[] }
 }
 
 const fn labelled(
@@ -101,7 +101,7 @@ const fn labelled(
     arguments: &'static [Argument],
     blocks: &'static [BlockSchema],
 ) -> Schema {
-    Schema { labels, arguments, blocks, dropped: &[] }
+    Schema { labels, arguments, blocks, obsolete: &[] }
 }
 
 const fn argument(hcl: &'static str, api: &'static str, kind: Kind) -> Argument {
@@ -128,8 +128,8 @@ const fn duration(hcl: &'static str, api: &'static str) -> Argument {
     argument(hcl, api, Kind::Duration)
 }
 
-const fn texts(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::Texts)
+const fn text_list(hcl: &'static str, api: &'static str) -> Argument {
+    argument(hcl, api, Kind::TextList)
 }
 
 const fn text_map(hcl: &'static str, api: &'static str) -> Argument {
@@ -142,29 +142,29 @@ const fn required(mut argument: Argument) -> Argument {
 }
 
 const fn one(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::One, content: Content::Schema(schema) }
+    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::Schema(schema) }
 }
 
 const fn many(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::Many, content: Content::Schema(schema) }
+    BlockSchema { hcl, api, cardinality: Cardinality::Many, content: Content::Schema(schema) }
 }
 
 const fn keyed(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::Keyed, content: Content::Schema(schema) }
+    BlockSchema { hcl, api, cardinality: Cardinality::Keyed, content: Content::Schema(schema) }
 }
 
 const fn one_per_label(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::OnePerLabel, content: Content::Schema(schema) }
+    BlockSchema { hcl, api, cardinality: Cardinality::OnePerLabel, content: Content::Schema(schema) }
 }
 
 const fn map_block(hcl: &'static str, api: &'static str) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::One, content: Content::TextMap }
+    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::TextMap }
 }
 
 const fn list_map_block(hcl: &'static str, api: &'static str) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::One, content: Content::ListMap }
+    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::ListMap }
 }
 
-const fn free(hcl: &'static str, api: &'static str) -> BlockSchema {
-    BlockSchema { hcl, api, count: Cardinality::One, content: Content::Free }
+const fn schemaless(hcl: &'static str, api: &'static str) -> BlockSchema {
+    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::Schemaless }
 }

@@ -1,10 +1,10 @@
 //! Tests of the job file language: functions, expressions, errors and resource limits.
 
 mod errors;
+mod file_encoding;
 mod functions;
 mod language;
-mod robust;
-mod saved_files;
+mod robustness;
 
 use nomadd_model::value::Time;
 
@@ -12,17 +12,17 @@ use crate::evaluate::{Evaluator, Scope};
 use crate::{Errors, Files, Options, Parsed, Source, native, parse};
 
 /// Evaluates an expression to JSON text or an error message.
-fn value_with(text: &str, files: Option<&dyn Files>) -> Result<String, String> {
+fn eval_with_files(text: &str, files: Option<&dyn Files>) -> Result<String, String> {
     let evaluator = Evaluator::new(files, Time(0), 7);
     let value =
         native::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
-    value.map(|value| crate::functions::to_json_text(&value)).map_err(|problem| problem.detail.clone())
+    value.map(|value| crate::functions::to_json_string(&value)).map_err(|problem| problem.detail.clone())
 }
 
-fn value(text: &str) -> Result<String, String> {
-    value_with(text, None)
+fn eval(text: &str) -> Result<String, String> {
+    eval_with_files(text, None)
 }
 
-fn job(text: &str) -> Result<Parsed, Errors> {
+fn parse_job(text: &str) -> Result<Parsed, Errors> {
     parse(Source { name: "test.hcl", text }, &Options::default())
 }

@@ -25,19 +25,19 @@ pub enum Type {
 
 #[derive(Clone, Debug)]
 pub struct Field {
-    kind: Type,
+    value_type: Type,
     /// `optional(type)` or `optional(type, default)`.
     default: Option<Value>,
 }
 
 /// A failed type conversion: the path within the value, and the requirement that it does not meet.
 #[derive(Debug)]
-pub struct Mismatch {
+pub struct TypeMismatch {
     path: String,
     requirement: String,
 }
 
-impl Mismatch {
+impl TypeMismatch {
     fn new(requirement: impl Into<String>) -> Self {
         Self { path: String::new(), requirement: requirement.into() }
     }
@@ -46,7 +46,7 @@ impl Mismatch {
         self
     }
     /// Returns a message such as `[0].port: a number is required`.
-    pub fn clause(&self) -> String {
+    pub fn message(&self) -> String {
         if self.path.is_empty() {
             self.requirement.clone()
         } else {
@@ -58,7 +58,7 @@ impl Mismatch {
 impl Type {
     /// Parses a type expression.
     pub fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
-        let known = "string, number, bool, any, list(…), set(…), map(…), object({…}) and tuple([…])";
+        let valid_types = "string, number, bool, any, list(…), set(…), map(…), object({…}) and tuple([…])";
         match &expression.kind {
             Kind::Reference(reference) if reference.steps.is_empty() => match &*reference.root {
                 "string" => Ok(Self::Text),
@@ -74,7 +74,7 @@ impl Type {
                     Err(Problem::new(expression.span, "Invalid type specification", detail))
                 }
                 other => {
-                    let detail = format!("{other:?} is not a type; the types are {known}.");
+                    let detail = format!("{other:?} is not a type; the types are {valid_types}.");
                     Err(Problem::new(expression.span, "Invalid type specification", detail))
                 }
             },
@@ -116,7 +116,7 @@ impl Type {
                         )),
                     },
                     other => {
-                        let detail = format!("{other:?} is not a type; the types are {known}.");
+                        let detail = format!("{other:?} is not a type; the types are {valid_types}.");
                         Err(Problem::new(call.head, "Invalid type specification", detail))
                     }
                 }
@@ -124,7 +124,7 @@ impl Type {
             _ => Err(Problem::new(
                 expression.span,
                 "Invalid type specification",
-                format!("A type specification is one of {known}."),
+                format!("A type specification is one of {valid_types}."),
             )),
         }
     }
@@ -160,44 +160,45 @@ impl Type {
     }
 
     /// Converts as the language does: scalars into each other, collections element by element.
-    pub fn convert(&self, value: &Value) -> Result<Value, Mismatch> {
+    pub fn convert(&self, value: &Value) -> Result<Value, TypeMismatch> {
         if value.is_null() {
             return Ok(Value::Null);
         }
-        let required = || Mismatch::new(format!("{} required, but have {}", self.with_article(), value.type_name()));
+        let mismatch_error =
+            || TypeMismatch::new(format!("{} required, but have {}", self.describe_with_article(), value.type_name()));
         match self {
             Self::Any => Ok(value.clone()),
-            Self::Text => value.to_text().map(Value::Text).ok_or_else(required),
-            Self::Number => value.to_number().map(Value::Number).ok_or_else(required),
-            Self::Bool => value.to_bool().map(Value::Bool).ok_or_else(required),
+            Self::Text => value.to_text().map(Value::Text).ok_or_else(mismatch_error),
+            Self::Number => value.to_number().map(Value::Number).ok_or_else(mismatch_error),
+            Self::Bool => value.to_bool().map(Value::Bool).ok_or_else(mismatch_error),
             Self::List(kind) | Self::Set(kind) => {
-                let list = value.as_list().ok_or_else(required)?;
+                let list = value.as_list().ok_or_else(mismatch_error)?;
                 let items = list.items.iter().enumerate();
                 let items = items.map(|(index, item)| {
                     kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
                 });
                 let mut items = items.collect::<Result<Vec<_>, _>>()?;
                 if matches!(**kind, Self::Any) {
-                    unify(&mut items);
+                    unify_types(&mut items);
                 }
                 Ok(Value::list(if matches!(self, Self::Set(_)) { ListKind::Set } else { ListKind::List }, items))
             }
             Self::Map(kind) => {
-                let map = value.as_map().ok_or_else(required)?;
+                let map = value.as_map().ok_or_else(mismatch_error)?;
                 let items = map.items.iter().map(|(key, item)| {
                     let item = kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{key:?}]")))?;
                     Ok((Arc::clone(key), item))
                 });
                 let (keys, mut items): (Vec<_>, Vec<_>) = items.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
                 if matches!(**kind, Self::Any) {
-                    unify(&mut items);
+                    unify_types(&mut items);
                 }
                 Ok(Value::map(MapKind::Map, keys.into_iter().zip(items).collect()))
             }
             Self::Tuple(kinds) => {
-                let list = value.as_list().ok_or_else(required)?;
+                let list = value.as_list().ok_or_else(mismatch_error)?;
                 if list.items.len() != kinds.len() {
-                    return Err(Mismatch::new(format!(
+                    return Err(TypeMismatch::new(format!(
                         "tuple of {} elements required, but have {}",
                         kinds.len(),
                         list.items.len()
@@ -210,14 +211,15 @@ impl Type {
                 Ok(Value::tuple(items.collect::<Result<_, _>>()?))
             }
             Self::Object(fields) => {
-                let map = value.as_map().ok_or_else(required)?;
+                let map = value.as_map().ok_or_else(mismatch_error)?;
                 let items = fields.iter().map(|(name, field)| {
                     let item = match (map.items.get(name), &field.default) {
                         (Some(Value::Null) | None, Some(default)) => default.clone(),
-                        (Some(item), _) => {
-                            field.kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!(".{name}")))?
-                        }
-                        (None, None) => return Err(Mismatch::new(format!("attribute {name:?} is required"))),
+                        (Some(item), _) => field
+                            .value_type
+                            .convert(item)
+                            .map_err(|mismatch| mismatch.prepend_step(&format!(".{name}")))?,
+                        (None, None) => return Err(TypeMismatch::new(format!("attribute {name:?} is required"))),
                     };
                     Ok((Arc::clone(name), item))
                 });
@@ -226,7 +228,7 @@ impl Type {
         }
     }
 
-    fn with_article(&self) -> String {
+    fn describe_with_article(&self) -> String {
         match self {
             Self::Text | Self::Number | Self::Bool => {
                 format!("a {} is", self.describe()).trim_end_matches(" is").to_owned()
@@ -242,21 +244,23 @@ impl Field {
             && call.name == "optional"
         {
             return match &*call.arguments {
-                [kind] => Ok(Self { kind: Type::parse(kind, evaluator)?, default: Some(Value::Null) }),
-                [kind, default] => {
-                    let kind = Type::parse(kind, evaluator)?;
+                [value_type] => {
+                    Ok(Self { value_type: Type::parse(value_type, evaluator)?, default: Some(Value::Null) })
+                }
+                [value_type, default] => {
+                    let value_type = Type::parse(value_type, evaluator)?;
                     let value = evaluator.evaluate(default, &Scope::root(&[]))?;
-                    let value = kind.convert(&value).map_err(|mismatch| {
+                    let value = value_type.convert(&value).map_err(|mismatch| {
                         Problem::new(
                             default.span,
                             "Invalid default value for optional attribute",
                             format!(
                                 "This default value is not compatible with the attribute's type: {}.",
-                                mismatch.clause()
+                                mismatch.message()
                             ),
                         )
                     })?;
-                    Ok(Self { kind, default: Some(value) })
+                    Ok(Self { value_type, default: Some(value) })
                 }
                 _ => Err(Problem::new(
                     call.head,
@@ -265,16 +269,16 @@ impl Field {
                 )),
             };
         }
-        Ok(Self { kind: Type::parse(expression, evaluator)?, default: None })
+        Ok(Self { value_type: Type::parse(expression, evaluator)?, default: None })
     }
 }
 
 /// Converts the elements of a collection to strings if their types differ and all of them can be converted.
-pub fn unify(items: &mut [Value]) {
-    let scalar = |value: &Value| matches!(value, Value::Text(_) | Value::Number(_) | Value::Bool(_) | Value::Null);
+pub fn unify_types(items: &mut [Value]) {
+    let is_scalar = |value: &Value| matches!(value, Value::Text(_) | Value::Number(_) | Value::Bool(_) | Value::Null);
     let mixed = items.iter().any(|item| matches!(item, Value::Text(_)))
         && items.iter().any(|item| matches!(item, Value::Number(_) | Value::Bool(_)));
-    if mixed && items.iter().all(scalar) {
+    if mixed && items.iter().all(is_scalar) {
         for item in items {
             if let (false, Some(text)) = (item.is_null(), item.to_text()) {
                 *item = Value::Text(text);

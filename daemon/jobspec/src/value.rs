@@ -63,7 +63,7 @@ impl Value {
 
     pub fn list(kind: ListKind, mut items: Vec<Self>) -> Self {
         if kind == ListKind::Set {
-            items.sort_by(Self::order);
+            items.sort_by(Self::total_cmp);
             items.dedup_by(|a, b| a.equals(b));
         }
         let size = items.iter().fold(32_u64, |sum, item| sum.saturating_add(item.size()));
@@ -202,23 +202,23 @@ impl Value {
     }
 
     /// The operator `==`: values of different types are never equal, so no `list(string)` equals `[]`.
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub fn strictly_equals(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::List(a), Self::List(b)) => {
                 let mut pairs = a.items.iter().zip(&b.items);
-                a.kind == b.kind && a.items.len() == b.items.len() && pairs.all(|(a, b)| a.is_same(b))
+                a.kind == b.kind && a.items.len() == b.items.len() && pairs.all(|(a, b)| a.strictly_equals(b))
             }
             (Self::Map(a), Self::Map(b)) => {
                 let mut pairs = a.items.iter().zip(&b.items);
-                let is_alike = a.kind == b.kind && a.items.len() == b.items.len();
-                is_alike && pairs.all(|((a_key, a), (b_key, b))| a_key == b_key && a.is_same(b))
+                let same_shape = a.kind == b.kind && a.items.len() == b.items.len();
+                same_shape && pairs.all(|((a_key, a), (b_key, b))| a_key == b_key && a.strictly_equals(b))
             }
             _ => self.equals(other),
         }
     }
 
     /// The total order by which sets are sorted.
-    pub fn order(&self, other: &Self) -> Ordering {
+    pub fn total_cmp(&self, other: &Self) -> Ordering {
         fn rank(value: &Value) -> u8 {
             match value {
                 Value::Null => 0,
@@ -234,11 +234,12 @@ impl Value {
             (Self::Number(a), Self::Number(b)) => a.cmp(b),
             (Self::Text(a), Self::Text(b)) => a.cmp(b),
             (Self::List(a), Self::List(b)) => {
-                let differs = a.items.iter().zip(&b.items).map(|(a, b)| a.order(b)).find(|order| order.is_ne());
-                differs.unwrap_or_else(|| a.items.len().cmp(&b.items.len()))
+                let first_difference =
+                    a.items.iter().zip(&b.items).map(|(a, b)| a.total_cmp(b)).find(|order| order.is_ne());
+                first_difference.unwrap_or_else(|| a.items.len().cmp(&b.items.len()))
             }
             (Self::Map(a), Self::Map(b)) => {
-                let pairs = a.items.iter().zip(&b.items).map(|(a, b)| a.0.cmp(b.0).then_with(|| a.1.order(b.1)));
+                let pairs = a.items.iter().zip(&b.items).map(|(a, b)| a.0.cmp(b.0).then_with(|| a.1.total_cmp(b.1)));
                 pairs.into_iter().find(|order| order.is_ne()).unwrap_or_else(|| a.items.len().cmp(&b.items.len()))
             }
             _ => rank(self).cmp(&rank(other)),

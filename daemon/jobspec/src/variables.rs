@@ -8,7 +8,7 @@ use std::sync::Arc;
 use nomadd_text::nearest;
 
 use crate::diagnostic::{Diagnostic, Problem};
-use crate::evaluate::{Evaluator, Local, LocalState, Scope, Unknown};
+use crate::evaluate::{Evaluator, Local, LocalState, Scope, UnknownNamePolicy};
 use crate::source::{File, Span};
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind};
 use crate::types::Type;
@@ -16,64 +16,64 @@ use crate::value::Value;
 use crate::{Options, json_body, native};
 
 /// The prefix of environment variables that set a variable.
-pub(crate) const PREFIX: &str = "NOMAD_VAR_";
+pub(crate) const ENV_PREFIX: &str = "NOMAD_VAR_";
 
-struct Declared<'t> {
+struct Declaration<'t> {
     span: Span,
-    kind: Option<Type>,
+    value_type: Option<Type>,
     value: Option<Value>,
-    rules: Vec<&'t Block>,
+    validations: Vec<&'t Block>,
 }
 
-pub(crate) struct Variables<'c, 'a> {
+pub(crate) struct Resolver<'c, 'a> {
     file: &'c File<'c>,
     evaluator: &'c Evaluator<'a>,
-    declared: BTreeMap<String, Declared<'a>>,
+    declarations: BTreeMap<String, Declaration<'a>>,
     problems: Vec<Diagnostic>,
     pub warnings: Vec<String>,
 }
 
 /// The variables' values, and warnings.
-pub(crate) type Collected = (BTreeMap<String, Value>, Vec<String>);
+pub(crate) type ValuesAndWarnings = (BTreeMap<String, Value>, Vec<String>);
 
 /// Reads variables and locals into the evaluator.
-pub(crate) fn collect<'a>(
+pub(crate) fn resolve<'a>(
     body: &'a Body,
     file: &File<'_>,
     options: &Options<'_>,
     evaluator: &Evaluator<'a>,
-) -> Result<Collected, Vec<Diagnostic>> {
-    let mut variables =
-        Variables { file, evaluator, declared: BTreeMap::new(), problems: Vec::new(), warnings: Vec::new() };
+) -> Result<ValuesAndWarnings, Vec<Diagnostic>> {
+    let mut resolver =
+        Resolver { file, evaluator, declarations: BTreeMap::new(), problems: Vec::new(), warnings: Vec::new() };
     let mut locals = BTreeMap::new();
     for item in &body.items {
         let Item::Block(block) = item else { continue };
         match block.kind.as_str() {
-            "variable" => variables.declare(block),
-            "variables" => variables.declare_all(block),
-            "locals" => variables.locals(block, &mut locals),
+            "variable" => resolver.declare(block),
+            "variables" => resolver.declare_all(block),
+            "locals" => resolver.declare_locals(block, &mut locals),
             _ => {}
         }
     }
-    variables.apply_inputs(options);
-    variables.check();
-    if !variables.problems.is_empty() {
-        return Err(variables.problems);
+    resolver.apply_inputs(options);
+    resolver.check_values();
+    if !resolver.problems.is_empty() {
+        return Err(resolver.problems);
     }
-    let values: BTreeMap<String, Value> = variables
-        .declared
+    let values: BTreeMap<String, Value> = resolver
+        .declarations
         .iter()
-        .map(|(name, declared)| (name.clone(), declared.value.clone().unwrap_or(Value::Null)))
+        .map(|(name, declaration)| (name.clone(), declaration.value.clone().unwrap_or(Value::Null)))
         .collect();
     *evaluator.variables.borrow_mut() =
         Some(Value::object(values.iter().map(|(name, value)| (Arc::from(name.as_str()), value.clone())).collect()));
     *evaluator.locals.borrow_mut() = Some(locals);
-    Ok((values, variables.warnings))
+    Ok((values, resolver.warnings))
 }
 
-impl<'a> Variables<'_, 'a> {
+impl<'a> Resolver<'_, 'a> {
     fn report(&mut self, problem: Problem) {
-        self.problems.push(Diagnostic::at(self.file, problem));
+        self.problems.push(Diagnostic::from_problem(self.file, problem));
     }
 
     fn declare(&mut self, block: &'a Block) {
@@ -85,14 +85,15 @@ impl<'a> Variables<'_, 'a> {
                 "All variable blocks must have 1 labels (name).",
             ));
         };
-        let mut declared = Declared { span: block.head(), kind: None, value: None, rules: Vec::new() };
+        let mut declaration =
+            Declaration { span: block.head(), value_type: None, value: None, validations: Vec::new() };
         let mut default = None;
         for item in &block.body.items {
             match item {
                 Item::Attribute(attribute) => match attribute.name.as_str() {
                     "default" => default = Some(&attribute.value),
-                    "type" => match self.read_type(&attribute.value) {
-                        Ok(kind) => declared.kind = Some(kind),
+                    "type" => match self.parse_type(&attribute.value) {
+                        Ok(kind) => declaration.value_type = Some(kind),
                         Err(problem) => self.report(problem),
                     },
                     "description" => {}
@@ -104,7 +105,7 @@ impl<'a> Variables<'_, 'a> {
                         self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
                     }
                 },
-                Item::Block(rule) if rule.kind == "validation" => declared.rules.push(rule),
+                Item::Block(rule) if rule.kind == "validation" => declaration.validations.push(rule),
                 Item::Block(other) => {
                     let detail = format!("Blocks of type {:?} are not expected here.", other.kind);
                     self.report(Problem::new(other.kind_span, "Unsupported block type", detail));
@@ -112,16 +113,16 @@ impl<'a> Variables<'_, 'a> {
             }
         }
         if let Some(expression) = default {
-            declared.value = self.default(expression, declared.kind.as_ref());
-            if declared.value.is_none() {
+            declaration.value = self.evaluate_default(expression, declaration.value_type.as_ref());
+            if declaration.value.is_none() {
                 // The error is already reported, so the variable must not also be reported as unset.
-                declared.value = Some(Value::Null);
+                declaration.value = Some(Value::Null);
             }
         }
-        self.insert(&label.text, declared);
+        self.insert(&label.text, declaration);
     }
 
-    fn read_type(&self, expression: &Expression) -> crate::diagnostic::ParseResult<Type> {
+    fn parse_type(&self, expression: &Expression) -> crate::diagnostic::ParseResult<Type> {
         // In JSON the type is a string.
         if let Kind::Text(text) = &expression.kind {
             return Type::parse(&native::parse_expression(text, Some(expression.span))?, self.evaluator);
@@ -129,17 +130,17 @@ impl<'a> Variables<'_, 'a> {
         Type::parse(expression, self.evaluator)
     }
 
-    fn default(&mut self, expression: &Expression, kind: Option<&Type>) -> Option<Value> {
+    fn evaluate_default(&mut self, expression: &Expression, kind: Option<&Type>) -> Option<Value> {
         // Other variables are not known yet: a reference would stay in the job as text.
-        self.evaluator.unknown.set(Unknown::Error);
+        self.evaluator.unknown_names.set(UnknownNamePolicy::Error);
         let value = self.evaluator.evaluate(expression, &Scope::root(&[]));
-        self.evaluator.unknown.set(Unknown::Text);
+        self.evaluator.unknown_names.set(UnknownNamePolicy::KeepAsText);
         let result = value.and_then(|value| match kind {
             None => Ok(value),
             Some(kind) => kind.convert(&value).map_err(|mismatch| {
                 let detail = format!(
                     "This default value is not compatible with the variable's type constraint: {}.",
-                    mismatch.clause()
+                    mismatch.message()
                 );
                 Problem::new(expression.span, "Invalid default value for variable", detail)
             }),
@@ -151,10 +152,10 @@ impl<'a> Variables<'_, 'a> {
         for item in &block.body.items {
             match item {
                 Item::Attribute(attribute) => {
-                    let value = self.default(&attribute.value, None).or(Some(Value::Null));
+                    let value = self.evaluate_default(&attribute.value, None).or(Some(Value::Null));
                     self.insert(
                         &attribute.name,
-                        Declared { span: attribute.name_span, kind: None, value, rules: Vec::new() },
+                        Declaration { span: attribute.name_span, value_type: None, value, validations: Vec::new() },
                     );
                 }
                 Item::Block(other) => {
@@ -165,18 +166,19 @@ impl<'a> Variables<'_, 'a> {
         }
     }
 
-    fn insert(&mut self, name: &str, mut declared: Declared<'a>) {
-        if let Some(previous) = self.declared.get(name) {
+    fn insert(&mut self, name: &str, mut declaration: Declaration<'a>) {
+        if let Some(previous) = self.declarations.get(name) {
             let detail =
                 format!("A variable named {name:?} is already declared at {}.", self.file.format_span(previous.span));
-            return self.report(Problem::new(declared.span, "Duplicate variable", detail));
+            return self.report(Problem::new(declaration.span, "Duplicate variable", detail));
         }
         // A value that overrides a numeric default is a number too, so that `var.n == 3` holds with `-var n=3`.
-        declared.kind = declared.kind.or_else(|| declared.value.as_ref().map(Type::infer_from_default));
-        self.declared.insert(name.to_owned(), declared);
+        declaration.value_type =
+            declaration.value_type.or_else(|| declaration.value.as_ref().map(Type::infer_from_default));
+        self.declarations.insert(name.to_owned(), declaration);
     }
 
-    fn locals(&mut self, block: &'a Block, locals: &mut BTreeMap<String, Local<'a>>) {
+    fn declare_locals(&mut self, block: &'a Block, locals: &mut BTreeMap<String, Local<'a>>) {
         for item in &block.body.items {
             match item {
                 Item::Attribute(attribute) if locals.contains_key(&attribute.name) => {
@@ -203,50 +205,50 @@ impl<'a> Variables<'_, 'a> {
     fn apply_inputs(&mut self, options: &Options<'_>) {
         let inputs = &options.variables;
         for (name, text) in &inputs.env {
-            if let Some(name) = name.strip_prefix(PREFIX).filter(|name| self.declared.contains_key(*name)) {
-                self.text(name, text, &format!("the environment variable {PREFIX}{name}"));
+            if let Some(name) = name.strip_prefix(ENV_PREFIX).filter(|name| self.declarations.contains_key(*name)) {
+                self.set_from_text(name, text, &format!("the environment variable {ENV_PREFIX}{name}"));
             }
         }
         for (name, text) in &inputs.files {
-            self.variable_file(name, text, options.strict);
+            self.apply_variable_file(name, text, options.strict);
         }
         if !inputs.inline.trim().is_empty() {
-            self.variable_file("input.vars.hcl", &inputs.inline, options.strict);
+            self.apply_variable_file("input.vars.hcl", &inputs.inline, options.strict);
         }
         for (name, text) in &inputs.flags {
-            if self.declared.contains_key(name) {
-                self.text(name, text, &format!("-var {name}"));
+            if self.declarations.contains_key(name) {
+                self.set_from_text(name, text, &format!("-var {name}"));
             } else {
                 let detail = format!(
                     "A {name:?} variable was passed in the command line but was not found in known variables. To declare variable {name:?}, place this block in your job file: variable {name:?} {{}}"
                 );
-                self.undefined("Undefined -var variable", name, detail, options.strict);
+                self.report_undefined("Undefined -var variable", name, detail, options.strict);
             }
         }
     }
 
-    fn undefined(&mut self, summary: &str, name: &str, detail: String, strict: bool) {
+    fn report_undefined(&mut self, summary: &str, name: &str, detail: String, strict: bool) {
         if !strict {
             return self.warnings.push(format!("{summary}: {detail}"));
         }
         let mut diagnostic = Diagnostic::without_position(self.file.name, summary, detail);
-        diagnostic.suggestion = nearest(name, self.declared.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
+        diagnostic.suggestion = nearest(name, self.declarations.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
             .map(|suggestion| format!("did you mean {suggestion:?}?"));
         self.problems.push(diagnostic);
     }
 
     /// Sets a variable from a string. It is literal for strings, numbers and untyped variables, and an expression
     /// otherwise.
-    fn text(&mut self, name: &str, text: &str, origin: &str) {
-        let kind = self.declared.get(name).and_then(|declared| declared.kind.clone());
-        let title = format!("<value of {origin}>");
+    fn set_from_text(&mut self, name: &str, text: &str, origin: &str) {
+        let kind = self.declarations.get(name).and_then(|declaration| declaration.value_type.clone());
+        let source_name = format!("<value of {origin}>");
         let value = match &kind {
             None => Ok(Value::text(text)),
             Some(kind) if kind.is_literal_text() => Ok(Value::text(text)),
             Some(_) => native::parse_expression(text, None).and_then(|expression| {
-                self.evaluator.unknown.set(Unknown::Error);
+                self.evaluator.unknown_names.set(UnknownNamePolicy::Error);
                 let value = self.evaluator.evaluate(&expression, &Scope::root(&[]));
-                self.evaluator.unknown.set(Unknown::Text);
+                self.evaluator.unknown_names.set(UnknownNamePolicy::KeepAsText);
                 value
             }),
         };
@@ -254,62 +256,65 @@ impl<'a> Variables<'_, 'a> {
             Ok(value) => self.set(name, value, origin, None),
             Err(problem) => {
                 let trimmed = text.trim();
-                self.problems.push(Diagnostic::at(&File::new(&title, trimmed), problem));
+                self.problems.push(Diagnostic::from_problem(&File::new(&source_name, trimmed), problem));
             }
         }
     }
 
     fn set(&mut self, name: &str, value: Value, origin: &str, location: Option<(&File<'_>, Span)>) {
-        let Some(declared) = self.declared.get_mut(name) else { return };
-        let converted = match &declared.kind {
+        let Some(declaration) = self.declarations.get_mut(name) else { return };
+        let converted = match &declaration.value_type {
             None => Ok(value),
             Some(kind) => kind.convert(&value),
         };
         match converted {
-            Ok(value) => declared.value = Some(value),
+            Ok(value) => declaration.value = Some(value),
             Err(mismatch) => {
                 let detail = format!(
                     "The value of variable {name:?} set through {origin} is not compatible with the variable's type constraint: {}.",
-                    mismatch.clause()
+                    mismatch.message()
                 );
-                let span = declared.span;
-                declared.value = Some(Value::Null);
+                let span = declaration.span;
+                declaration.value = Some(Value::Null);
                 let (file, span) = location.unwrap_or((self.file, span));
-                self.problems.push(Diagnostic::at(file, Problem::new(span, "Invalid value for variable", detail)));
+                self.problems
+                    .push(Diagnostic::from_problem(file, Problem::new(span, "Invalid value for variable", detail)));
             }
         }
     }
 
-    fn variable_file(&mut self, name: &str, text: &str, strict: bool) {
+    fn apply_variable_file(&mut self, name: &str, text: &str, strict: bool) {
         let text = &*nomadd_text::normalize(text);
         let file = File::new(name, text);
-        self.warnings.extend(crate::line_ends::check_file(&file));
+        self.warnings.extend(crate::line_endings::check_file(&file));
         match read_variable_file(text, self.evaluator) {
-            Err(problems) => self.problems.extend(problems.into_iter().map(|problem| Diagnostic::at(&file, problem))),
+            Err(problems) => {
+                self.problems.extend(problems.into_iter().map(|problem| Diagnostic::from_problem(&file, problem)))
+            }
             Ok(values) => {
                 for (key, span, value) in values {
-                    if self.declared.contains_key(&key) {
+                    if self.declarations.contains_key(&key) {
                         self.set(&key, value, &format!("file {name}"), Some((&file, span)));
                     } else {
                         let detail = format!(
                             "A {key:?} variable was set in {name} but was not found in known variables. To declare variable {key:?}, place this block in your job file: variable {key:?} {{}}"
                         );
-                        self.undefined("Undefined variable", &key, detail, strict);
+                        self.report_undefined("Undefined variable", &key, detail, strict);
                     }
                 }
             }
         }
     }
 
-    fn check(&mut self) {
-        let unset = self.declared.iter().filter(|(_, declared)| declared.value.is_none());
-        let unset: Vec<(String, Span)> = unset.map(|(name, declared)| (name.clone(), declared.span)).collect();
+    fn check_values(&mut self) {
+        let unset = self.declarations.iter().filter(|(_, declaration)| declaration.value.is_none());
+        let unset: Vec<(String, Span)> = unset.map(|(name, declaration)| (name.clone(), declaration.span)).collect();
         for (name, span) in unset {
             let detail = "A used variable must be set or have a default value.";
             let hint = format!(
-                "set it with -var {name}=…, in a file given by -var-file, or as {PREFIX}{name} in the environment"
+                "set it with -var {name}=…, in a file given by -var-file, or as {ENV_PREFIX}{name} in the environment"
             );
-            self.report(Problem::new(span, format!("Unset variable {name:?}"), detail).hint(hint));
+            self.report(Problem::new(span, format!("Unset variable {name:?}"), detail).with_hint(hint));
         }
         if self.problems.is_empty() {
             self.validate();
@@ -318,27 +323,27 @@ impl<'a> Variables<'_, 'a> {
 
     fn validate(&mut self) {
         let rules: Vec<(String, Value, &'a Block)> = self
-            .declared
+            .declarations
             .iter()
-            .flat_map(|(name, declared)| {
-                let value = declared.value.clone().unwrap_or(Value::Null);
-                declared.rules.iter().map(move |rule| (name.clone(), value.clone(), *rule))
+            .flat_map(|(name, declaration)| {
+                let value = declaration.value.clone().unwrap_or(Value::Null);
+                declaration.validations.iter().map(move |rule| (name.clone(), value.clone(), *rule))
             })
             .collect();
         for (name, value, rule) in rules {
-            if let Err(problem) = self.validate_one(&name, value, rule) {
+            if let Err(problem) = self.validate_rule(&name, value, rule) {
                 self.report(problem);
             }
         }
     }
 
-    fn validate_one(&self, name: &str, value: Value, rule: &Block) -> crate::diagnostic::ParseResult<()> {
-        let find = |wanted: &str| {
+    fn validate_rule(&self, name: &str, value: Value, rule: &Block) -> crate::diagnostic::ParseResult<()> {
+        let find = |argument_name: &str| {
             let found = rule.body.items.iter().find_map(|item| match item {
-                Item::Attribute(attribute) if attribute.name == wanted => Some(attribute),
+                Item::Attribute(attribute) if attribute.name == argument_name => Some(attribute),
                 _ => None,
             });
-            let detail = format!("The argument {wanted:?} is required, but no definition was found.");
+            let detail = format!("The argument {argument_name:?} is required, but no definition was found.");
             found.ok_or_else(|| Problem::new(rule.kind_span, "Missing required argument", detail))
         };
         let is_unsupported = |attribute: &&Attribute| !matches!(attribute.name.as_str(), "condition" | "error_message");
@@ -356,8 +361,8 @@ impl<'a> Variables<'_, 'a> {
         }
         let (condition, message) = (find("condition")?, find("error_message")?);
         let variables_object = Value::object([(Arc::from(name), value)].into_iter().collect());
-        let names = [(Arc::from("var"), variables_object)];
-        let scope = Scope::root(&names);
+        let bindings = [(Arc::from("var"), variables_object)];
+        let scope = Scope::root(&bindings);
         let outcome = self.evaluator.evaluate(&condition.value, &scope)?;
         match outcome.to_bool() {
             Some(true) => Ok(()),
@@ -369,7 +374,7 @@ impl<'a> Variables<'_, 'a> {
                     |text| text.to_string(),
                 );
                 Err(Problem::new(condition.value.span, "Invalid value for variable", detail)
-                    .hint(format!("the variable {name:?} must meet this condition")))
+                    .with_hint(format!("the variable {name:?} must meet this condition")))
             }
             None => {
                 let detail = format!(
@@ -390,7 +395,7 @@ pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Resul
     let body = if json_body::is_json(text) { json_body::parse_attributes(text) } else { native::parse_body(text) };
     let body = body.map_err(|problem| vec![problem])?;
     let (mut values, mut problems) = (Vec::new(), Vec::new());
-    evaluator.unknown.set(Unknown::Error);
+    evaluator.unknown_names.set(UnknownNamePolicy::Error);
     for item in &body.items {
         match item {
             Item::Attribute(attribute) => match evaluator.evaluate(&attribute.value, &Scope::root(&[])) {
@@ -403,6 +408,6 @@ pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Resul
             }
         }
     }
-    evaluator.unknown.set(Unknown::Text);
+    evaluator.unknown_names.set(UnknownNamePolicy::KeepAsText);
     if problems.is_empty() { Ok(values) } else { Err(problems) }
 }

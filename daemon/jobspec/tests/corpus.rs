@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use nomadd_jobspec::{Dialect, FileError, Files, Options, Source, parse};
 use serde_json::Value;
 
-struct Directory(PathBuf);
+struct DirectoryFiles(PathBuf);
 
-impl Files for Directory {
+impl Files for DirectoryFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         std::fs::read(self.0.join(path)).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => FileError::NotFound,
@@ -26,15 +26,15 @@ impl Files for Directory {
     fn list(&self, _: &str) -> Result<Vec<String>, FileError> {
         Err(FileError::NotFound)
     }
-    fn home(&self) -> Option<String> {
+    fn home_dir(&self) -> Option<String> {
         Some("/nonexistent-home".to_owned())
     }
-    fn current(&self) -> String {
+    fn current_dir(&self) -> String {
         self.0.to_string_lossy().into_owned()
     }
 }
 
-fn corpus() -> Option<PathBuf> {
+fn corpus_dir() -> Option<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if dir.join("manifest.json").is_file() {
         return Some(dir);
@@ -54,16 +54,16 @@ fn read(dir: &Path, path: &str) -> String {
 }
 
 /// Drops null, zero, false and empty, which an older Nomad left out.
-fn significant(value: &Value) -> Value {
+fn without_zero_values(value: &Value) -> Value {
     match value {
         Value::Array(items) => {
-            let items: Vec<Value> = items.iter().map(significant).collect();
+            let items: Vec<Value> = items.iter().map(without_zero_values).collect();
             if items.is_empty() { Value::Null } else { Value::Array(items) }
         }
         Value::Object(members) => {
             let members = members
                 .iter()
-                .map(|(key, value)| (key.clone(), significant(value)))
+                .map(|(key, value)| (key.clone(), without_zero_values(value)))
                 .filter(|(_, value)| !value.is_null());
             let members: serde_json::Map<_, _> = members.collect();
             if members.is_empty() { Value::Null } else { Value::Object(members) }
@@ -75,12 +75,12 @@ fn significant(value: &Value) -> Value {
     }
 }
 
-fn differences(path: &str, actual: &Value, golden: &Value, out: &mut Vec<String>) {
+fn collect_differences(path: &str, actual: &Value, golden: &Value, out: &mut Vec<String>) {
     match (actual, golden) {
         (Value::Object(a), Value::Object(b)) => {
             let keys: BTreeMap<&String, ()> = a.keys().chain(b.keys()).map(|key| (key, ())).collect();
             for key in keys.keys() {
-                differences(
+                collect_differences(
                     &format!("{path}.{key}"),
                     a.get(*key).unwrap_or(&Value::Null),
                     b.get(*key).unwrap_or(&Value::Null),
@@ -90,7 +90,7 @@ fn differences(path: &str, actual: &Value, golden: &Value, out: &mut Vec<String>
         }
         (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
             for (index, (a, b)) in a.iter().zip(b).enumerate() {
-                differences(&format!("{path}[{index}]"), a, b, out);
+                collect_differences(&format!("{path}[{index}]"), a, b, out);
             }
         }
         (a, b) if a == b => {}
@@ -100,7 +100,7 @@ fn differences(path: &str, actual: &Value, golden: &Value, out: &mut Vec<String>
 
 #[test]
 fn every_valid_file_equals_its_golden_json() {
-    let Some(dir) = corpus() else { return };
+    let Some(dir) = corpus_dir() else { return };
     let (mut count, mut failures) = (0, Vec::new());
     for entry in manifest(&dir) {
         let path = entry["path"].as_str().unwrap();
@@ -109,7 +109,7 @@ fn every_valid_file_equals_its_golden_json() {
         }
         count += 1;
         let text = read(&dir, path);
-        let files = Directory(dir.join(path).parent().unwrap().to_owned());
+        let files = DirectoryFiles(dir.join(path).parent().unwrap().to_owned());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         let golden: Value = serde_json::from_str(&read(&dir, entry["golden"].as_str().unwrap())).unwrap();
         let is_hcl1 = entry["dialect"] == "hcl1";
@@ -126,9 +126,9 @@ fn every_valid_file_equals_its_golden_json() {
             let actual = serde_json::to_value(&parsed.job).unwrap();
             let mut found = Vec::new();
             if entry["golden_note"].is_string() {
-                differences("", &significant(&actual), &significant(&golden), &mut found);
+                collect_differences("", &without_zero_values(&actual), &without_zero_values(&golden), &mut found);
             } else {
-                differences("", &actual, &golden, &mut found);
+                collect_differences("", &actual, &golden, &mut found);
             }
             if !found.is_empty() {
                 failures.push(format!("{path} ({dialect:?}):\n    {}", found.join("\n    ")));
@@ -140,8 +140,8 @@ fn every_valid_file_equals_its_golden_json() {
 }
 
 #[test]
-fn every_invalid_file_is_refused_where_nomad_refuses_it() {
-    let Some(dir) = corpus() else { return };
+fn every_invalid_file_is_rejected_at_the_same_position_as_in_nomad() {
+    let Some(dir) = corpus_dir() else { return };
     let (mut count, mut failures) = (0, Vec::new());
     for entry in manifest(&dir) {
         if entry["expected"] != "invalid" {
@@ -149,19 +149,19 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
         }
         count += 1;
         let path = entry["path"].as_str().unwrap();
-        let nomad = entry["nomad_error"].as_str().unwrap();
+        let nomad_error = entry["nomad_error"].as_str().unwrap();
         let nomad_position =
-            nomad.strip_prefix(path).unwrap().trim_start_matches(':').split(['-', ':']).next().unwrap();
+            nomad_error.strip_prefix(path).unwrap().trim_start_matches(':').split(['-', ':']).next().unwrap();
         let text = read(&dir, path);
-        let files = Directory(dir.clone());
+        let files = DirectoryFiles(dir.clone());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         match parse(Source { name: path, text: &text }, &Options { files, ..Options::default() }) {
-            Ok(_) => failures.push(format!("{path}: accepted, but Nomad reports {nomad}")),
+            Ok(_) => failures.push(format!("{path}: accepted, but Nomad reports {nomad_error}")),
             Err(errors) => {
                 let first = &errors.0[0];
                 println!("{errors}\n");
                 if nomad_position != format!("{},{}", first.line, first.column) {
-                    failures.push(format!("{nomad}\n  but here: {errors}"));
+                    failures.push(format!("{nomad_error}\n  but here: {errors}"));
                 }
             }
         }
@@ -177,7 +177,7 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
 
 #[test]
 fn formatting_is_idempotent_and_keeps_every_job_and_comment() {
-    let Some(dir) = corpus() else { return };
+    let Some(dir) = corpus_dir() else { return };
     let mut count = 0;
     for entry in manifest(&dir).iter().filter(|entry| entry["expected"] == "valid") {
         let path = entry["path"].as_str().unwrap();
@@ -185,7 +185,7 @@ fn formatting_is_idempotent_and_keeps_every_job_and_comment() {
         if text.trim_start().starts_with('{') {
             continue;
         }
-        let files = Directory(dir.join(path).parent().unwrap().to_owned());
+        let files = DirectoryFiles(dir.join(path).parent().unwrap().to_owned());
         let options = Options { files: Some(&files), ..Options::default() };
         let job = |text: &str| parse(Source { name: path, text }, &options).unwrap().job;
         let format = |text: &str| nomadd_hcl::format(path, text).unwrap_or_else(|error| panic!("{error}"));

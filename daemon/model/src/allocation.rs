@@ -100,15 +100,15 @@ api_struct! {
 
 impl Allocation {
     /// Whether it runs this version of a job.
-    pub fn is_of(&self, job: &Job) -> bool {
+    pub fn belongs_to_job_version(&self, job: &Job) -> bool {
         (self.job_create_index, self.job_version) == (job.create_index, job.version)
             && (&self.namespace, &self.job_id) == (&job.namespace, &job.id)
     }
 
     /// Whether any of its tasks has run, including those that are waiting to restart.
     pub fn has_run(&self) -> bool {
-        let shows_it_ran = |event: &TaskEvent| matches!(event.kind, TaskEventKind::Started | TaskEventKind::Terminated);
+        let proves_run = |event: &TaskEvent| matches!(event.kind, TaskEventKind::Started | TaskEventKind::Terminated);
         // Only the latest events of a task are retained.
-        self.task_states.values().any(|task| task.started_at.0 != 0 || task.events.iter().any(shows_it_ran))
+        self.task_states.values().any(|task| task.started_at.0 != 0 || task.events.iter().any(proves_run))
     }
 }

@@ -16,7 +16,7 @@ use crate::value::{Duration, Text};
 
 /// The server's defaults for fields that a job omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct JobDefaults {
     /// The agent's region. It also replaces `global`, which API clients fill in by default.
     pub region: Text,
     /// The namespace of the request.
@@ -27,7 +27,7 @@ pub struct Settings {
     pub priority: i64,
 }
 
-impl Default for Settings {
+impl Default for JobDefaults {
     fn default() -> Self {
         Self { region: "global".into(), namespace: "default".into(), node_pool: "default".into(), priority: 50 }
     }
@@ -42,12 +42,12 @@ pub enum CanonicalizeError {
 }
 
 /// Converts a submitted job to its canonical form.
-pub fn canonicalize(mut submitted: spec::Job, settings: &Settings) -> Result<Job, CanonicalizeError> {
+pub fn canonicalize(mut submitted: spec::Job, defaults: &JobDefaults) -> Result<Job, CanonicalizeError> {
     if submitted.priority.unwrap_or_default() == 0 {
-        submitted.priority = Some(settings.priority);
+        submitted.priority = Some(defaults.priority);
     }
     if submitted.namespace.as_deref().unwrap_or_default().is_empty() {
-        submitted.namespace = Some(settings.namespace.to_string());
+        submitted.namespace = Some(defaults.namespace.to_string());
     }
     submitted.fill_defaults();
     let spec::Job {
@@ -97,7 +97,7 @@ pub fn canonicalize(mut submitted: spec::Job, settings: &Settings) -> Result<Job
     let context = JobContext {
         namespace: namespace.unwrap_or_default().into(),
         job_id: id.clone().unwrap_or_default().into(),
-        job: name.unwrap_or_default().into(),
+        job_name: name.unwrap_or_default().into(),
         kind,
     };
     let region = region.filter(|region| !region.is_empty() && region != "global");
@@ -123,16 +123,16 @@ pub fn canonicalize(mut submitted: spec::Job, settings: &Settings) -> Result<Job
         meta: meta.unwrap_or_default(),
         modify_index: modify_index.unwrap_or_default(),
         multiregion,
-        name: context.job.clone(),
+        name: context.job_name.clone(),
         namespace: context.namespace.clone(),
-        node_pool: node_pool.filter(|pool| !pool.is_empty()).map_or_else(|| settings.node_pool.clone(), Text::from),
+        node_pool: node_pool.filter(|pool| !pool.is_empty()).map_or_else(|| defaults.node_pool.clone(), Text::from),
         nomad_token_id: nomad_token_id.unwrap_or_default(),
         parameterized_job,
         parent_id: parent_id.unwrap_or_default().into(),
         payload: payload.unwrap_or_default(),
         periodic: periodic.map(PeriodicConfig::from),
-        priority: priority.unwrap_or(settings.priority),
-        region: region.map_or_else(|| settings.region.clone(), Text::from),
+        priority: priority.unwrap_or(defaults.priority),
+        region: region.map_or_else(|| defaults.region.clone(), Text::from),
         spreads: spreads.unwrap_or_default().into_iter().map(Spread::from).collect(),
         stable: stable.unwrap_or_default(),
         status: status.unwrap_or_default().parse().unwrap_or(JobStatus::Pending),
@@ -142,7 +142,7 @@ pub fn canonicalize(mut submitted: spec::Job, settings: &Settings) -> Result<Job
         task_groups: task_groups
             .unwrap_or_default()
             .into_iter()
-            .map(|submitted| group::group(submitted, &context))
+            .map(|submitted| group::canonicalize_group(submitted, &context))
             .collect(),
         kind,
         ui: ui.map(|spec::JobUIConfig { description, links }| spec::JobUIConfig {
@@ -160,7 +160,7 @@ pub fn canonicalize(mut submitted: spec::Job, settings: &Settings) -> Result<Job
 struct JobContext {
     namespace: Text,
     job_id: Text,
-    job: Text,
+    job_name: Text,
     kind: JobType,
 }
 

@@ -96,7 +96,7 @@ impl ServiceInstance {
     }
 
     /// The instance as Nomad's API shows it.
-    pub fn registration(&self) -> ServiceRegistration {
+    pub fn to_registration(&self) -> ServiceRegistration {
         ServiceRegistration {
             address: self.address.to_string(),
             alloc_id: self.alloc_id,
@@ -114,7 +114,7 @@ impl ServiceInstance {
     }
 
     /// The instance with its provider and health. It is critical while its node is not alive.
-    pub fn detail(&self, node_alive: bool) -> ServiceDetail {
+    pub fn to_detail(&self, node_alive: bool) -> ServiceDetail {
         let status = if node_alive { self.state() } else { CheckState::Critical };
         let meta = self.extras.as_ref().map(|extras| extras.meta.clone()).unwrap_or_default();
         let Self {
@@ -156,7 +156,7 @@ impl ServiceInstance {
     }
 
     /// The bytes whose SHA-256 ranks this instance for `choose=N|KEY`; the lowest hashes are chosen.
-    pub fn choose_input(&self, key: &str) -> Vec<u8> {
+    pub fn choose_hash_input(&self, key: &str) -> Vec<u8> {
         let mut bytes = u64::from(self.port).to_be_bytes().to_vec();
         let alloc_id = self.alloc_id.to_string();
         let fields = [alloc_id.as_str(), &self.id, &self.namespace, &self.address, &self.name];

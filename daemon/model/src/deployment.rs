@@ -62,7 +62,7 @@ api_struct! {
 
 impl Deployment {
     /// Whether it rolls out this version of a job.
-    pub fn is_of(&self, job: &Job) -> bool {
+    pub fn belongs_to_job_version(&self, job: &Job) -> bool {
         (self.job_create_index, self.job_version) == (job.create_index, job.version)
             && (&self.namespace, &self.job_id) == (&job.namespace, &job.id)
     }

@@ -44,7 +44,7 @@ mod tests {
     use crate::group::DisconnectStrategy;
 
     #[test]
-    fn the_older_fields_count_only_without_a_block() {
+    fn deprecated_fields_apply_only_without_a_disconnect_block() {
         let [zero, minute, hour] = [0, 60, 3_600].map(|seconds| Some(Duration::from_secs(seconds)));
         let block = |lost_after, stop_on_client_after, replace| {
             Some(DisconnectStrategy { lost_after, stop_on_client_after, replace, ..DisconnectStrategy::default() })

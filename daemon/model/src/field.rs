@@ -127,12 +127,12 @@ impl Field for EmptyString {
 
 /// A string that is not a variant of a string enum.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("unknown value {word:?}; one of {} is expected", known.join(", "))]
+#[error("unknown value {value:?}; one of {} is expected", expected.join(", "))]
 pub struct UnknownVariant {
     /// The string that was rejected.
-    pub word: String,
+    pub value: String,
     /// The valid strings.
-    pub known: &'static [&'static str],
+    pub expected: &'static [&'static str],
 }
 
 macro_rules! zero_is {

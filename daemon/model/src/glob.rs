@@ -7,8 +7,8 @@ pub fn glob(pattern: &str, name: &str) -> bool {
     let mut parts: Vec<&str> = rest.split('*').collect();
     let tail = parts.pop().unwrap_or_default();
     for part in parts {
-        let Some(at) = name.find(part) else { return false };
-        name = &name[at + part.len()..];
+        let Some(position) = name.find(part) else { return false };
+        name = &name[position + part.len()..];
     }
     name.ends_with(tail)
 }
@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_matches_any_string() {
+    fn star_matches_any_string() {
         for (pattern, name, expected) in [
             ("gpu", "gpu", true),
             ("gpu", "gpu1", false),

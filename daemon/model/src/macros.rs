@@ -119,7 +119,7 @@ macro_rules! string_enum {
             fn from_str(text: &str) -> ::core::result::Result<Self, Self::Err> {
                 match text {
                     $($text => Ok($name::$variant),)*
-                    _ => Err($crate::field::UnknownVariant { word: text.to_owned(), known: &[$($text),*] }),
+                    _ => Err($crate::field::UnknownVariant { value: text.to_owned(), expected: &[$($text),*] }),
                 }
             }
         }

@@ -43,7 +43,7 @@ impl<K: Ord, V> SmallMap<K, V> {
             // After reversing, the last value of each key comes first and survives deduplication.
             entries.reverse();
             entries.sort_by(|(left, _), (right, _)| left.cmp(right));
-            entries.dedup_by(|later, kept| later.0 == kept.0);
+            entries.dedup_by(|later, earlier| later.0 == earlier.0);
         }
         entries.shrink_to_fit();
         Self(entries)
@@ -208,8 +208,8 @@ impl<K: Serialize, V: Serialize> Serialize for SmallMap<K, V> {
 
 impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SmallMap<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Entries<K, V>(PhantomData<(K, V)>);
-        impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for Entries<K, V> {
+        struct EntriesVisitor<K, V>(PhantomData<(K, V)>);
+        impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for EntriesVisitor<K, V> {
             type Value = SmallMap<K, V>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a map")
@@ -222,7 +222,7 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for S
                 Ok(SmallMap::from_unsorted(entries))
             }
         }
-        deserializer.deserialize_map(Entries(PhantomData))
+        deserializer.deserialize_map(EntriesVisitor(PhantomData))
     }
 }
 
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_reads_and_writes_like_a_map() {
+    fn behaves_like_a_map() {
         let mut map: SmallMap<String, i32> = [("b".to_owned(), 2), ("a".to_owned(), 1)].into();
         assert_eq!(map.insert("b".to_owned(), 3), Some(2));
         assert_eq!(map.iter().map(|(key, value)| format!("{key}{value}")).collect::<String>(), "a1b3");
@@ -257,14 +257,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_read_in_whatever_order_they_come() {
-        const MANY: u32 = 10_000_000;
+    fn deserializes_entries_in_any_order() {
+        const COUNT: u32 = 10_000_000;
         let map: SmallMap<String, i32> = serde_json::from_str(r#"{"b":1,"c":2,"a":3,"b":4}"#).unwrap();
         assert_eq!(map, [("a".to_owned(), 3), ("b".to_owned(), 4), ("c".to_owned(), 2)].into());
         // Inserting each entry in order would take quadratic time: hours for this input.
         let entries: MapDeserializer<'_, _, serde::de::value::Error> =
-            MapDeserializer::new((0..MANY).rev().map(|key| (key, key)));
+            MapDeserializer::new((0..COUNT).rev().map(|key| (key, key)));
         let map = SmallMap::<u32, u32>::deserialize(entries).unwrap();
-        assert!(map.keys().copied().eq(0..MANY));
+        assert!(map.keys().copied().eq(0..COUNT));
     }
 }

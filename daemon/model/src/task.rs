@@ -129,7 +129,7 @@ api_struct! {
 impl Task {
     /// Whether the driver configuration lets a container modify its network, through a capability, `privileged` or a
     /// `net.*` sysctl. A single value is accepted in place of a list.
-    pub fn changes_network(&self) -> bool {
+    pub fn can_modify_network(&self) -> bool {
         let items = |key: &str| {
             let value = self.config.get(key).unwrap_or(&Value::Null);
             value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)

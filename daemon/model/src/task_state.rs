@@ -123,7 +123,7 @@ impl TaskEvent {
     }
     /// Adds a detail; an empty value adds nothing.
     #[must_use]
-    pub fn with(mut self, key: &str, value: impl ToString) -> Self {
+    pub fn with_detail(mut self, key: &str, value: impl ToString) -> Self {
         let value = value.to_string();
         if !value.is_empty() {
             self.details.get_or_insert_default().insert(Text::from(key), Text::from(value));
@@ -138,7 +138,7 @@ impl TaskEvent {
     pub fn details(&self) -> impl Iterator<Item = (&Text, &Text)> {
         self.details.iter().flat_map(|details| details.iter())
     }
-    fn number(&self, key: &str) -> i64 {
+    fn numeric_detail(&self, key: &str) -> i64 {
         self.detail(key).parse().unwrap_or_default()
     }
 
@@ -149,7 +149,7 @@ impl TaskEvent {
             "" => fallback.to_owned(),
             text => text.to_owned(),
         };
-        let duration = |key: &str| Duration(self.number(key)).to_string();
+        let duration = |key: &str| Duration(self.numeric_detail(key)).to_string();
         match self.kind {
             Kind::Received => "Task received by client".into(),
             Kind::Started => "Task started by client".into(),
@@ -160,9 +160,9 @@ impl TaskEvent {
             Kind::DownloadingArtifacts => "Client is downloading artifacts".into(),
             Kind::ArtifactDownloadFailed => detail_or(detail::DOWNLOAD_ERROR, "Failed to download artifacts"),
             Kind::Terminated => {
-                let mut text = format!("Exit Code: {}", self.number(detail::EXIT_CODE));
-                if self.number(detail::SIGNAL) != 0 {
-                    text.push_str(&format!(", Signal: {}", self.number(detail::SIGNAL)));
+                let mut text = format!("Exit Code: {}", self.numeric_detail(detail::EXIT_CODE));
+                if self.numeric_detail(detail::SIGNAL) != 0 {
+                    text.push_str(&format!(", Signal: {}", self.numeric_detail(detail::SIGNAL)));
                 }
                 if !self.detail(detail::EXIT_MESSAGE).is_empty() {
                     text.push_str(&format!(", Exit Message: {:?}", self.detail(detail::EXIT_MESSAGE)));
@@ -184,7 +184,7 @@ impl TaskEvent {
                 ("", reason) => reason.to_owned(),
                 (signal, reason) => format!("Task being sent signal {signal}: {reason}"),
             },
-            Kind::Killing => match (self.detail(detail::KILL_REASON), self.number(detail::KILL_TIMEOUT)) {
+            Kind::Killing => match (self.detail(detail::KILL_REASON), self.numeric_detail(detail::KILL_TIMEOUT)) {
                 ("", 0) => "Sent interrupt".into(),
                 ("", timeout) => format!("Sent interrupt. Waiting {} before force killing", Duration(timeout)),
                 (reason, _) => reason.to_owned(),
@@ -207,7 +207,7 @@ impl TaskEvent {
         }
     }
 
-    fn view(&self) -> TaskEventView {
+    fn to_view(&self) -> TaskEventView {
         let text = |key: &str| Text::from(self.detail(key));
         TaskEventView {
             details: self.details.as_deref().cloned().unwrap_or_default(),
@@ -216,18 +216,18 @@ impl TaskEvent {
             download_error: text(detail::DOWNLOAD_ERROR),
             driver_error: text(detail::DRIVER_ERROR),
             driver_message: text(detail::DRIVER_MESSAGE),
-            exit_code: self.number(detail::EXIT_CODE),
+            exit_code: self.numeric_detail(detail::EXIT_CODE),
             failed_sibling: text(detail::FAILED_SIBLING),
             fails_task: self.detail(detail::FAILS_TASK) == "true",
             generic_source: Text::default(),
             kill_error: text(detail::KILL_ERROR),
             kill_reason: text(detail::KILL_REASON),
-            kill_timeout: Duration(self.number(detail::KILL_TIMEOUT)),
+            kill_timeout: Duration(self.numeric_detail(detail::KILL_TIMEOUT)),
             message: text(detail::MESSAGE),
             restart_reason: text(detail::RESTART_REASON),
             setup_error: text(detail::SETUP_ERROR),
-            signal: self.number(detail::SIGNAL),
-            start_delay: self.number(detail::START_DELAY),
+            signal: self.numeric_detail(detail::SIGNAL),
+            start_delay: self.numeric_detail(detail::START_DELAY),
             task_signal: text(detail::TASK_SIGNAL),
             task_signal_reason: text(detail::TASK_SIGNAL_REASON),
             time: self.time.unix_nanos(),
@@ -241,7 +241,7 @@ impl TaskEvent {
 impl Serialize for TaskEvent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            return self.view().serialize(serializer);
+            return self.to_view().serialize(serializer);
         }
         let mut map = serializer.serialize_map(Some(2 + usize::from(self.details.is_some())))?;
         map.serialize_entry("Type", &self.kind)?;
@@ -277,9 +277,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_small_when_stored_and_whole_in_the_api() {
-        let event =
-            TaskEvent::new(TaskEventKind::Terminated, Time(5)).with(detail::EXIT_CODE, 3).with(detail::SIGNAL, 0);
+    fn event_is_compact_when_stored_and_complete_in_the_api() {
+        let event = TaskEvent::new(TaskEventKind::Terminated, Time(5))
+            .with_detail(detail::EXIT_CODE, 3)
+            .with_detail(detail::SIGNAL, 0);
         let json = serde_json::to_value(&event).unwrap();
         assert_eq!(json["DisplayMessage"], "Exit Code: 3");
         assert_eq!(json["ExitCode"], 3);

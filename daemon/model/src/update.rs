@@ -19,14 +19,14 @@ pub struct Difference {
     /// The task in which it was found; `None` for the group itself.
     pub task: Option<Text>,
     /// The setting that differs, as a job file names it: `driver`, `env`, `network`.
-    pub what: &'static str,
+    pub setting: &'static str,
 }
 
 impl std::fmt::Display for Difference {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.task {
-            Some(task) => write!(f, "{} of task {task:?} differs", self.what),
-            None => write!(f, "{} of the group differs", self.what),
+            Some(task) => write!(f, "{} of task {task:?} differs", self.setting),
+            None => write!(f, "{} of the group differs", self.setting),
         }
     }
 }
@@ -35,7 +35,7 @@ impl std::fmt::Display for Difference {
 ///
 /// A group that one of the jobs does not have is a difference, called `group`.
 pub fn tasks_updated(old: &Job, new: &Job, group: &str) -> Option<Difference> {
-    let group_difference = |what| Some(Difference { task: None, what });
+    let group_difference = |setting| Some(Difference { task: None, setting });
     let (Some(a), Some(b)) = (old.group(group), new.group(group)) else { return group_difference("group") };
     if a.tasks.len() != b.tasks.len() {
         return group_difference("number of tasks");
@@ -61,11 +61,11 @@ pub fn tasks_updated(old: &Job, new: &Job, group: &str) -> Option<Difference> {
     }
     let new_tasks: BTreeMap<&Text, &Task> = b.tasks.iter().map(|task| (&task.name, task)).collect();
     a.tasks.iter().find_map(|task| {
-        let what = match new_tasks.get(&task.name) {
+        let setting = match new_tasks.get(&task.name) {
             Some(other) => task_updated(task, other, (old, a), (new, b)),
             None => Some("name"),
         };
-        what.map(|what| Difference { task: Some(task.name.clone()), what })
+        setting.map(|setting| Difference { task: Some(task.name.clone()), setting })
     })
 }
 
@@ -128,7 +128,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
     } = a;
     let renders_templates = |task: &Task| task.restart_policy.as_ref().is_some_and(|restart| restart.render_templates);
     let is_container = CONTAINER_DRIVERS.contains(&driver.as_str());
-    let different = [
+    let differs = [
         ("driver", *driver != b.driver),
         ("user", *user != b.user),
         ("config", *config != b.config),
@@ -152,8 +152,8 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         ("network", networks_updated(&resources.networks, &b.resources.networks)),
         ("resources", resources_updated(resources, &b.resources)),
     ];
-    if let Some((what, _)) = different.into_iter().find(|(_, different)| *different) {
-        return Some(what);
+    if let Some((setting, _)) = differs.into_iter().find(|(_, differs)| *differs) {
+        return Some(setting);
     }
     let is_same_meta = a.meta == b.meta && old.1.meta == new.1.meta && old.0.meta == new.0.meta;
     (!is_same_meta && old.0.merged_meta(old.1, a) != new.0.merged_meta(new.1, b)).then_some("meta")
@@ -274,7 +274,7 @@ mod tests {
     fn destructive_change(change: impl FnOnce(&mut Job)) -> Option<&'static str> {
         let (old, mut new) = (job(), job());
         change(&mut new);
-        tasks_updated(&old, &new, "g").map(|difference| difference.what)
+        tasks_updated(&old, &new, "g").map(|difference| difference.setting)
     }
 
     #[test]
@@ -310,8 +310,9 @@ mod tests {
             job.task_groups[0].tasks[0].kill_signal = signal.into();
             job
         };
-        let what = |old, new| tasks_updated(&container(old), &container(new), "g").map(|difference| difference.what);
-        assert_eq!((what("SIGHUP", ""), what("SIGHUP", "SIGINT")), (Some("kill_signal"), None));
+        let changed_setting =
+            |old, new| tasks_updated(&container(old), &container(new), "g").map(|difference| difference.setting);
+        assert_eq!((changed_setting("SIGHUP", ""), changed_setting("SIGHUP", "SIGINT")), (Some("kill_signal"), None));
     }
 
     #[test]
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn meta_counts_as_the_task_sees_it() {
+    fn compares_the_effective_meta_of_a_task() {
         assert_eq!(destructive_change(|job| _ = job.meta.insert("a".into(), "1".into())), Some("meta"));
         let (mut old, mut new) = (job(), job());
         old.meta.insert("a".into(), "1".into());
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_specification_makes_a_new_version() {
+    fn only_specification_changes_create_a_version() {
         let (old, mut new) = (job(), job());
         new.status = crate::JobStatus::Dead;
         new.modify_index = 9;

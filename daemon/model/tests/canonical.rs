@@ -7,52 +7,54 @@ mod peer;
 
 use std::path::Path;
 
-use nomadd_model::canonicalize::{CanonicalizeError, Settings, canonicalize};
+use nomadd_model::canonicalize::{CanonicalizeError, JobDefaults, canonicalize};
 use nomadd_model::{Duration, Job, UpdateStrategy, spec};
 use serde_json::{Value, json};
 
 #[test]
-fn a_parsed_job_canonicalizes_to_nomads_response() {
-    let (Some((_, parsed)), Some((_, mut read))) = (peer::exchange("jobs/parse.http"), peer::exchange("job/read.http"))
+fn parsed_job_canonicalizes_to_nomads_response() {
+    let (Some((_, parsed)), Some((_, mut recorded))) =
+        (peer::read_exchange("jobs/parse.http"), peer::read_exchange("job/read.http"))
     else {
         return;
     };
-    let job = canonicalize(serde_json::from_value(parsed).unwrap(), &Settings::default()).unwrap();
+    let job = canonicalize(serde_json::from_value(parsed).unwrap(), &JobDefaults::default()).unwrap();
     // Ignore the fields that servers set at registration, and the constraints that admission adds.
     for name in ["CreateIndex", "JobModifyIndex", "ModifyIndex", "SubmitTime"] {
-        read[name] = json!(0);
+        recorded[name] = json!(0);
     }
-    read["Status"] = json!("pending");
-    read["TaskGroups"][0]["Constraints"] = Value::Null;
-    assert_eq!(serde_json::to_value(&job).unwrap(), read);
+    recorded["Status"] = json!("pending");
+    recorded["TaskGroups"][0]["Constraints"] = Value::Null;
+    assert_eq!(serde_json::to_value(&job).unwrap(), recorded);
 }
 
 #[test]
-fn a_job_that_was_read_can_be_sent_again() {
+fn resubmitting_a_canonical_job_leaves_it_unchanged() {
     for path in ["job/read.http", "job/read-periodic.http"] {
-        let Some((_, read)) = peer::exchange(path) else { return };
-        let job = canonicalize(serde_json::from_value(read.clone()).unwrap(), &Settings::default()).unwrap();
-        assert_eq!(serde_json::to_value(&job).unwrap(), read, "{path}");
+        let Some((_, recorded)) = peer::read_exchange(path) else { return };
+        let job = canonicalize(serde_json::from_value(recorded.clone()).unwrap(), &JobDefaults::default()).unwrap();
+        assert_eq!(serde_json::to_value(&job).unwrap(), recorded, "{path}");
     }
 }
 
 #[test]
-fn every_golden_job_survives_the_way_back_and_through_the_api() {
+fn golden_jobs_round_trip_through_spec_api_and_storage() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
         println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
+    let read_json =
+        |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut count = 0;
-    for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
-        let submitted: spec::Job = serde_json::from_value(read(golden)).unwrap();
-        let job = canonicalize(submitted, &Settings::default()).unwrap();
-        let round_tripped = canonicalize(spec::Job::from(&job), &Settings::default()).unwrap();
+    for golden in read_json("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
+        let submitted: spec::Job = serde_json::from_value(read_json(golden)).unwrap();
+        let job = canonicalize(submitted, &JobDefaults::default()).unwrap();
+        let round_tripped = canonicalize(spec::Job::from(&job), &JobDefaults::default()).unwrap();
         assert!(job == round_tripped, "{golden}: round trip through the submitted form");
         let via_api: spec::Job = serde_json::from_slice(&serde_json::to_vec(&job).unwrap()).unwrap();
-        assert!(job == canonicalize(via_api, &Settings::default()).unwrap(), "{golden}: through the API");
+        assert!(job == canonicalize(via_api, &JobDefaults::default()).unwrap(), "{golden}: through the API");
         let stored: Job = rmp_serde::from_slice(&rmp_serde::to_vec_named(&job).unwrap()).unwrap();
         assert!(job == stored, "{golden}: stored");
         count += 1;
@@ -61,12 +63,13 @@ fn every_golden_job_survives_the_way_back_and_through_the_api() {
 }
 
 fn canonical_job(job: Value) -> Job {
-    let settings = Settings { region: "north".into(), namespace: "apps".into(), node_pool: "big".into(), priority: 40 };
-    canonicalize(serde_json::from_value(job).unwrap(), &settings).unwrap()
+    let defaults =
+        JobDefaults { region: "north".into(), namespace: "apps".into(), node_pool: "big".into(), priority: 40 };
+    canonicalize(serde_json::from_value(job).unwrap(), &defaults).unwrap()
 }
 
 #[test]
-fn a_server_fills_in_its_own_settings() {
+fn server_defaults_fill_omitted_fields() {
     let job = canonical_job(json!({"ID": "a", "Region": "global", "Type": "batch", "ParameterizedJob": {}}));
     assert_eq!((&*job.region, &*job.namespace, &*job.node_pool, job.priority), ("north", "apps", "big", 40));
     assert_eq!(job.datacenters, ["*"]);
@@ -95,7 +98,7 @@ fn names_targets_and_tasks_are_filled_in_from_the_enclosing_block() {
 }
 
 #[test]
-fn a_job_that_is_updated_at_once_has_no_pace_of_its_own() {
+fn zero_max_parallel_clears_the_job_level_update_block() {
     let job = canonical_job(json!({"ID": "a", "Update": {"MaxParallel": 0}, "TaskGroups": [{"Name": "g"}]}));
     assert_eq!(job.update, Some(UpdateStrategy::default()));
     let group = job.task_groups[0].update.as_ref().unwrap();
@@ -103,14 +106,14 @@ fn a_job_that_is_updated_at_once_has_no_pace_of_its_own() {
 }
 
 #[test]
-fn only_an_unknown_type_has_no_canonical_form() {
+fn only_an_unknown_job_type_is_rejected() {
     let submitted = spec::Job { kind: Some("cron".into()), ..spec::Job::default() };
-    assert_eq!(canonicalize(submitted, &Settings::default()), Err(CanonicalizeError::JobType("cron".into())));
-    assert!(canonicalize(spec::Job::default(), &Settings::default()).is_ok());
+    assert_eq!(canonicalize(submitted, &JobDefaults::default()), Err(CanonicalizeError::JobType("cron".into())));
+    assert!(canonicalize(spec::Job::default(), &JobDefaults::default()).is_ok());
 }
 
 #[test]
-fn references_that_lead_to_references_fill_no_memory() {
+fn nested_references_in_service_names_have_bounded_expansion() {
     let job = canonical_job(
         json!({"ID": "a", "Name": "${TASKGROUP}".repeat(20), "TaskGroups": [{"Name": "${TASK}".repeat(30),
         "Services": [{"Name": "${JOB}".repeat(40)}]}]}),

@@ -8,27 +8,28 @@ use nomadd_model::spec::Job;
 use serde_json::{Value, json};
 
 #[test]
-fn golden_jobs_are_fixed_points_of_the_defaults() {
+fn filling_defaults_leaves_golden_jobs_unchanged() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
         println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
+    let read_json =
+        |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut count = 0;
-    for entry in read("manifest.json").as_array().unwrap() {
+    for entry in read_json("manifest.json").as_array().unwrap() {
         let Some(golden) = entry["golden"].as_str() else { continue };
-        let golden_job: Job = serde_json::from_value(read(golden)).unwrap();
+        let golden_job: Job = serde_json::from_value(read_json(golden)).unwrap();
         let mut job = golden_job.clone();
         job.fill_defaults();
         let (mut job, mut golden_job) =
             (serde_json::to_value(&job).unwrap(), serde_json::to_value(&golden_job).unwrap());
         if entry.get("golden_note").is_some() {
-            (job, golden_job) = (pruned(&job), pruned(&golden_job));
+            (job, golden_job) = (without_zero_values(&job), without_zero_values(&golden_job));
         }
         let mut paths = Vec::new();
-        differences("", &job, &golden_job, &mut paths);
+        collect_differences("", &job, &golden_job, &mut paths);
         assert!(paths.is_empty(), "{golden}: {paths:?}");
         count += 1;
     }
@@ -37,11 +38,11 @@ fn golden_jobs_are_fixed_points_of_the_defaults() {
 
 /// Treats null, zero, empty and absent as equal, because some golden files come from an older release without later
 /// fields.
-fn pruned(value: &Value) -> Value {
+fn without_zero_values(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .iter()
-            .map(|(k, v)| (k.clone(), pruned(v)))
+            .map(|(k, v)| (k.clone(), without_zero_values(v)))
             .filter(|(_, v)| {
                 !matches!(v, Value::Null | Value::Bool(false))
                     && *v != json!("")
@@ -50,23 +51,23 @@ fn pruned(value: &Value) -> Value {
                     && *v != json!(0)
             })
             .collect(),
-        Value::Array(items) => items.iter().map(pruned).collect(),
+        Value::Array(items) => items.iter().map(without_zero_values).collect(),
         other => other.clone(),
     }
 }
 
 /// Collects the paths at which two values differ.
-fn differences(path: &str, a: &Value, b: &Value, paths: &mut Vec<String>) {
+fn collect_differences(path: &str, a: &Value, b: &Value, paths: &mut Vec<String>) {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
             let names: std::collections::BTreeSet<_> = x.keys().chain(y.keys()).collect();
             for name in names {
-                differences(&format!("{path}.{name}"), &a[name], &b[name], paths);
+                collect_differences(&format!("{path}.{name}"), &a[name], &b[name], paths);
             }
         }
         (Value::Array(x), Value::Array(y)) if x.len() == y.len() => {
             for (index, (x, y)) in x.iter().zip(y).enumerate() {
-                differences(&format!("{path}[{index}]"), x, y, paths);
+                collect_differences(&format!("{path}[{index}]"), x, y, paths);
             }
         }
         _ if a != b => paths.push(format!("{path}: {a} is not {b}")),
@@ -77,14 +78,14 @@ fn differences(path: &str, a: &Value, b: &Value, paths: &mut Vec<String>) {
 fn with_defaults(job: Value) -> Value {
     let mut job: Job = serde_json::from_value(job).unwrap();
     job.fill_defaults();
-    let once = serde_json::to_value(&job).unwrap();
+    let first_pass = serde_json::to_value(&job).unwrap();
     job.fill_defaults();
-    assert_eq!(serde_json::to_value(&job).unwrap(), once, "defaults are idempotent");
-    once
+    assert_eq!(serde_json::to_value(&job).unwrap(), first_pass, "defaults are idempotent");
+    first_pass
 }
 
 #[test]
-fn a_bare_service_job_gets_nomads_values() {
+fn minimal_service_job_gets_nomads_defaults() {
     let job =
         with_defaults(json!({"ID": "web", "TaskGroups": [{"Name": "g", "Tasks": [{"Name": "t", "Driver": "raw_exec"}],
         "Services": [{"CheckRestart": {"Limit": 3}, "Checks": [{"Type": "tcp"}]}]}]}));
@@ -101,7 +102,7 @@ fn a_bare_service_job_gets_nomads_values() {
 }
 
 #[test]
-fn a_group_keeps_what_it_wrote_and_takes_the_rest_from_its_job() {
+fn group_overrides_job_settings_and_inherits_the_rest() {
     let job = with_defaults(json!({"ID": "b", "Type": "batch",
         "Update": {"MaxParallel": 4, "Canary": 2}, "Reschedule": {"Attempts": 9}, "Migrate": {"MaxParallel": 7},
         "TaskGroups": [{"Name": "g", "Update": {"MaxParallel": 2}, "ReschedulePolicy": {"Delay": 7_000_000_000_i64},
@@ -126,9 +127,9 @@ fn a_group_keeps_what_it_wrote_and_takes_the_rest_from_its_job() {
 }
 
 #[test]
-fn names_that_every_block_repeats_have_a_longest() {
-    let (longest, longer) = ("x".repeat(1024), "x".repeat(1025));
-    let check = |job: Value| serde_json::from_value::<Job>(job).unwrap().check_names().map_err(|long| long.length);
+fn rejects_names_over_the_length_limit() {
+    let (at_limit, over_limit) = ("x".repeat(1024), "x".repeat(1025));
+    let check = |job: Value| serde_json::from_value::<Job>(job).unwrap().check_names().map_err(|error| error.length);
     for job_with in [
         |name: &str| json!({"ID": name}),
         |name: &str| json!({"Update": {"HealthCheck": name}}),
@@ -136,7 +137,12 @@ fn names_that_every_block_repeats_have_a_longest() {
         |name: &str| json!({"TaskGroups": [{"Tasks": [{"Name": name}]}]}),
         |name: &str| json!({"TaskGroups": [{"Services": [{"Name": name}]}]}),
     ] {
-        assert_eq!((check(job_with(&longest)), check(job_with(&longer))), (Ok(()), Err(1025)), "{}", job_with("x"));
+        assert_eq!(
+            (check(job_with(&at_limit)), check(job_with(&over_limit))),
+            (Ok(()), Err(1025)),
+            "{}",
+            job_with("x")
+        );
     }
-    assert_eq!(check(json!({"Meta": {"text": longer}})), Ok(()));
+    assert_eq!(check(json!({"Meta": {"text": over_limit}})), Ok(()));
 }

@@ -7,18 +7,18 @@ mod peer;
 
 use std::path::Path;
 
-use nomadd_model::canonicalize::{Settings, canonicalize};
+use nomadd_model::canonicalize::{JobDefaults, canonicalize};
 use nomadd_model::diff::{Detail, annotate, diff};
 use nomadd_model::{Job, JobDiff, PlanAnnotations};
 use serde_json::{Value, json};
 
 fn canonical(submitted: &Value) -> Job {
-    canonicalize(serde_json::from_value(submitted.clone()).unwrap(), &Settings::default()).unwrap()
+    canonicalize(serde_json::from_value(submitted.clone()).unwrap(), &JobDefaults::default()).unwrap()
 }
 
 /// Returns the computed diff of a recorded plan against `base`, and the recorded diff.
 fn planned_diff(base: &Job, path: &str) -> Option<(Value, Value)> {
-    let (request, response) = peer::exchange(path)?;
+    let (request, response) = peer::read_exchange(path)?;
     let annotations: PlanAnnotations = serde_json::from_value(response["Annotations"].clone()).unwrap();
     let mut diff = diff(Some(base), Some(&canonical(&request["Job"])), Detail::Context);
     annotate(&mut diff, Some(&annotations));
@@ -26,8 +26,8 @@ fn planned_diff(base: &Job, path: &str) -> Option<(Value, Value)> {
 }
 
 #[test]
-fn recorded_plans_have_the_recorded_diffs() {
-    let Some((mut request, _)) = peer::exchange("plan/plan-priority.http") else { return };
+fn plan_diffs_match_the_recordings() {
+    let Some((mut request, _)) = peer::read_exchange("plan/plan-priority.http") else { return };
     request["Job"]["Priority"] = Value::Null;
     let base = canonical(&request["Job"]);
     for name in [
@@ -51,7 +51,7 @@ fn recorded_plans_have_the_recorded_diffs() {
         let (actual, recorded) = planned_diff(&base, &format!("plan/plan-{name}.http")).unwrap();
         assert_eq!(actual, recorded, "{name}");
     }
-    let (request, _) = peer::exchange("job/plan-nochange.http").unwrap();
+    let (request, _) = peer::read_exchange("job/plan-nochange.http").unwrap();
     let base = canonical(&request["Job"]);
     for name in ["nochange", "count", "destructive"] {
         let (actual, recorded) = planned_diff(&base, &format!("job/plan-{name}.http")).unwrap();
@@ -60,8 +60,8 @@ fn recorded_plans_have_the_recorded_diffs() {
 }
 
 #[test]
-fn recorded_versions_have_the_recorded_diffs() {
-    let Some((_, response)) = peer::exchange("job/versions-diffs-three.http") else { return };
+fn version_diffs_match_the_recordings() {
+    let Some((_, response)) = peer::read_exchange("job/versions-diffs-three.http") else { return };
     let versions: Vec<Job> = serde_json::from_value(response["Versions"].clone()).unwrap();
     let diffs: Vec<JobDiff> =
         versions.windows(2).map(|pair| diff(Some(&pair[1]), Some(&pair[0]), Detail::Context)).collect();
@@ -69,20 +69,25 @@ fn recorded_versions_have_the_recorded_diffs() {
 }
 
 #[test]
-fn golden_jobs_do_not_differ_from_themselves_and_differ_wholly_from_nothing() {
+fn golden_jobs_diff_as_unchanged_added_or_deleted() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if !directory.join("manifest.json").exists() {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required when CI=true");
         println!("skipped: no corpus at {}", directory.display());
         return;
     }
-    let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
+    let read_json =
+        |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut previous: Option<Job> = None;
-    for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
-        let job = canonical(&read(golden));
-        let none = diff(Some(&job), Some(&job), Detail::Context);
-        assert_eq!((none.kind.as_str(), none.fields.len(), none.objects.len()), ("None", 0, 0), "{golden}");
-        assert!(none.task_groups.iter().all(|group| group.kind == "None"), "{golden}");
+    for golden in read_json("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
+        let job = canonical(&read_json(golden));
+        let unchanged = diff(Some(&job), Some(&job), Detail::Context);
+        assert_eq!(
+            (unchanged.kind.as_str(), unchanged.fields.len(), unchanged.objects.len()),
+            ("None", 0, 0),
+            "{golden}"
+        );
+        assert!(unchanged.task_groups.iter().all(|group| group.kind == "None"), "{golden}");
         let mut added = diff(None, Some(&job), Detail::Context);
         let deleted = diff(Some(&job), None, Detail::Changed);
         assert_eq!((added.kind.as_str(), deleted.kind.as_str()), ("Added", "Deleted"), "{golden}");
@@ -101,7 +106,7 @@ fn golden_jobs_do_not_differ_from_themselves_and_differ_wholly_from_nothing() {
     }
 }
 
-fn job(change: impl FnOnce(&mut Value)) -> Job {
+fn job_with(change: impl FnOnce(&mut Value)) -> Job {
     let mut job = json!({"ID": "j", "TaskGroups": [{"Name": "g", "Count": 2, "Services": [
         {"Name": "a", "PortLabel": "p", "Checks": [{"Name": "c", "Type": "http", "Path": "/", "Header": {"H": ["1"]}}]},
         {"Name": "b", "PortLabel": "p"}],
@@ -110,12 +115,12 @@ fn job(change: impl FnOnce(&mut Value)) -> Job {
     canonical(&job)
 }
 
-type Pairs = Vec<(String, String)>;
+type NamesAndTypes = Vec<(String, String)>;
 
 /// Applies a change and returns the (name, type) of the group's and the task's changed fields and objects, and the
 /// task's annotations.
-fn change(change: impl FnOnce(&mut Value)) -> (Pairs, Pairs, Vec<String>) {
-    let mut diff = diff(Some(&job(|_| {})), Some(&job(change)), Detail::Changed);
+fn diff_after(change: impl FnOnce(&mut Value)) -> (NamesAndTypes, NamesAndTypes, Vec<String>) {
+    let mut diff = diff(Some(&job_with(|_| {})), Some(&job_with(change)), Detail::Changed);
     annotate(&mut diff, None);
     let group = &diff.task_groups[0];
     let task = &group.tasks[0];
@@ -126,40 +131,47 @@ fn change(change: impl FnOnce(&mut Value)) -> (Pairs, Pairs, Vec<String>) {
     (pairs(&group.fields, &group.objects), pairs(&task.fields, &task.objects), task.annotations.clone())
 }
 
-fn pair(name: &str, kind: &str) -> Vec<(String, String)> {
+fn single_change(name: &str, kind: &str) -> Vec<(String, String)> {
     vec![(name.into(), kind.into())]
 }
 
 #[test]
-fn a_change_is_found_in_its_block_and_labelled_by_what_it_forces() {
-    let none: Vec<(String, String)> = Vec::new();
-    let (group, task, annotations) = change(|job| job["TaskGroups"][0]["Tasks"][0]["KillSignal"] = json!("SIGINT"));
-    assert_eq!((group, task), (none.clone(), pair("KillSignal", "Added")));
+fn changes_are_reported_in_their_block_and_annotated() {
+    let no_changes: Vec<(String, String)> = Vec::new();
+    let (group, task, annotations) = diff_after(|job| job["TaskGroups"][0]["Tasks"][0]["KillSignal"] = json!("SIGINT"));
+    assert_eq!((group, task), (no_changes.clone(), single_change("KillSignal", "Added")));
     assert_eq!(annotations, ["forces create/destroy update"]);
-    let (_, task, annotations) = change(|job| job["TaskGroups"][0]["Tasks"][0]["LogConfig"] = json!({"MaxFiles": 3}));
-    assert_eq!((task, annotations), (pair("LogConfig", "Edited"), vec!["forces create/destroy update".to_owned()]));
     let (_, task, annotations) =
-        change(|job| job["TaskGroups"][0]["Tasks"][0]["RestartPolicy"] = json!({"Attempts": 9}));
-    assert_eq!((task, annotations), (pair("RestartPolicy", "Edited"), vec!["forces in-place update".to_owned()]));
-    let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["map"][0]["k"] = json!(2));
-    assert_eq!(task, pair("Config", "Edited"));
-    let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["more"] = json!(true));
-    assert_eq!(task, pair("Config", "Edited"), "adding a key marks the config as edited");
+        diff_after(|job| job["TaskGroups"][0]["Tasks"][0]["LogConfig"] = json!({"MaxFiles": 3}));
+    assert_eq!(
+        (task, annotations),
+        (single_change("LogConfig", "Edited"), vec!["forces create/destroy update".to_owned()])
+    );
+    let (_, task, annotations) =
+        diff_after(|job| job["TaskGroups"][0]["Tasks"][0]["RestartPolicy"] = json!({"Attempts": 9}));
+    assert_eq!(
+        (task, annotations),
+        (single_change("RestartPolicy", "Edited"), vec!["forces in-place update".to_owned()])
+    );
+    let (_, task, _) = diff_after(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["map"][0]["k"] = json!(2));
+    assert_eq!(task, single_change("Config", "Edited"));
+    let (_, task, _) = diff_after(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["more"] = json!(true));
+    assert_eq!(task, single_change("Config", "Edited"), "adding a key marks the config as edited");
     let (group, task, annotations) =
-        change(|job| job["TaskGroups"][0]["Services"][0]["Checks"][0]["Header"] = json!({}));
-    assert_eq!((group, task, annotations), (pair("Service", "Edited"), none.clone(), Vec::new()));
-    let (group, ..) = change(|job| job["TaskGroups"][0]["Services"][1]["Name"] = json!("z"));
-    assert_eq!(group, [pair("Service", "Added"), pair("Service", "Deleted")].concat());
-    let (group, ..) = change(|job| job["TaskGroups"][0]["Scaling"] = json!({"Max": 4}));
-    assert_eq!(group, pair("Scaling", "Added"));
-    let (group, ..) = change(|job| job["TaskGroups"][0]["Volumes"] = json!({"v": {"Name": "v", "Source": "s"}}));
-    assert_eq!(group, pair("Volume", "Added"));
+        diff_after(|job| job["TaskGroups"][0]["Services"][0]["Checks"][0]["Header"] = json!({}));
+    assert_eq!((group, task, annotations), (single_change("Service", "Edited"), no_changes.clone(), Vec::new()));
+    let (group, ..) = diff_after(|job| job["TaskGroups"][0]["Services"][1]["Name"] = json!("z"));
+    assert_eq!(group, [single_change("Service", "Added"), single_change("Service", "Deleted")].concat());
+    let (group, ..) = diff_after(|job| job["TaskGroups"][0]["Scaling"] = json!({"Max": 4}));
+    assert_eq!(group, single_change("Scaling", "Added"));
+    let (group, ..) = diff_after(|job| job["TaskGroups"][0]["Volumes"] = json!({"v": {"Name": "v", "Source": "s"}}));
+    assert_eq!(group, single_change("Volume", "Added"));
 }
 
 #[test]
 fn deleting_a_group_deletes_its_tasks() {
-    let without = job(|job| job["TaskGroups"] = json!([]));
-    let mut diff = diff(Some(&job(|_| {})), Some(&without), Detail::Changed);
+    let without_group = job_with(|job| job["TaskGroups"] = json!([]));
+    let mut diff = diff(Some(&job_with(|_| {})), Some(&without_group), Detail::Changed);
     annotate(&mut diff, None);
     let group = &diff.task_groups[0];
     assert_eq!(group.kind, "Deleted");

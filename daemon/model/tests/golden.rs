@@ -9,7 +9,7 @@ use nomadd_model::spec::Job;
 use serde_json::{Map, Value};
 
 /// The corpus next to the repository, or `None` if it is missing. With CI=true it is required.
-fn corpus() -> Option<PathBuf> {
+fn corpus_dir() -> Option<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if directory.join("manifest.json").exists() {
         return Some(directory);
@@ -24,8 +24,8 @@ fn corpus() -> Option<PathBuf> {
 }
 
 /// Every golden job by its path, with a flag for those from an older release.
-fn goldens() -> Vec<(String, bool, Value)> {
-    let Some(directory) = corpus() else { return Vec::new() };
+fn golden_jobs() -> Vec<(String, bool, Value)> {
+    let Some(directory) = corpus_dir() else { return Vec::new() };
     let read = |path: PathBuf| -> Value { serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap() };
     let manifest = read(directory.join("manifest.json"));
     let mut jobs = Vec::new();
@@ -39,19 +39,22 @@ fn goldens() -> Vec<(String, bool, Value)> {
 }
 
 /// Treats null, zero, empty and absent as equal.
-fn pruned(value: &Value) -> Value {
+fn strip_zero_values(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let kept: Map<_, _> =
-                fields.iter().map(|(k, v)| (k.clone(), pruned(v))).filter(|(_, v)| !empty(v)).collect();
-            Value::Object(kept)
+            let non_zero: Map<_, _> = fields
+                .iter()
+                .map(|(k, v)| (k.clone(), strip_zero_values(v)))
+                .filter(|(_, v)| !is_zero_value(v))
+                .collect();
+            Value::Object(non_zero)
         }
-        Value::Array(items) => Value::Array(items.iter().map(pruned).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(strip_zero_values).collect()),
         other => other.clone(),
     }
 }
 
-fn empty(value: &Value) -> bool {
+fn is_zero_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(b) => !b,
@@ -64,7 +67,7 @@ fn empty(value: &Value) -> bool {
 
 /// Flips the letter case of field names with a deterministic generator, and adds nulls. Keys of free-form maps are
 /// unchanged.
-fn randomize_case(value: &Value, state: &mut u64) -> Value {
+fn randomize_case(value: &Value, rng_state: &mut u64) -> Value {
     const FREE_FORM_MAPS: &[&str] = &[
         "Meta",
         "Env",
@@ -89,29 +92,33 @@ fn randomize_case(value: &Value, state: &mut u64) -> Value {
                 let name: String = key
                     .chars()
                     .map(|c| {
-                        *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                        if *state >> 40 & 1 == 1 { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() }
+                        *rng_state =
+                            rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                        if *rng_state >> 40 & 1 == 1 { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() }
                     })
                     .collect();
-                let inner =
-                    if FREE_FORM_MAPS.contains(&key.as_str()) { field.clone() } else { randomize_case(field, state) };
+                let inner = if FREE_FORM_MAPS.contains(&key.as_str()) {
+                    field.clone()
+                } else {
+                    randomize_case(field, rng_state)
+                };
                 out.insert(name, inner);
             }
             out.insert("a field from the future".into(), Value::Null);
             Value::Object(out)
         }
-        Value::Array(items) => Value::Array(items.iter().map(|item| randomize_case(item, state)).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(|item| randomize_case(item, rng_state)).collect()),
         other => other.clone(),
     }
 }
 
 #[test]
 fn golden_jobs_round_trip_unchanged() {
-    for (path, is_old_release, golden) in goldens() {
+    for (path, is_old_release, golden) in golden_jobs() {
         let job: Job = serde_json::from_value(golden.clone()).unwrap_or_else(|e| panic!("{path}: {e}"));
         let round_tripped = serde_json::to_value(&job).unwrap();
         if is_old_release {
-            assert_eq!(pruned(&round_tripped), pruned(&golden), "{path}");
+            assert_eq!(strip_zero_values(&round_tripped), strip_zero_values(&golden), "{path}");
         } else {
             assert_eq!(round_tripped, golden, "{path}");
         }
@@ -119,20 +126,20 @@ fn golden_jobs_round_trip_unchanged() {
 }
 
 #[test]
-fn golden_jobs_are_read_in_any_letter_case_and_with_nulls() {
+fn golden_jobs_deserialize_in_any_letter_case_and_with_nulls() {
     let mut state = 7;
-    for (path, _, golden) in goldens() {
-        let plain: Job = serde_json::from_value(golden.clone()).unwrap();
+    for (path, _, golden) in golden_jobs() {
+        let expected: Job = serde_json::from_value(golden.clone()).unwrap();
         let randomized = randomize_case(&golden, &mut state);
         let job: Job = serde_json::from_value(randomized).unwrap_or_else(|e| panic!("{path}: {e}"));
-        assert_eq!(job, plain, "{path}");
+        assert_eq!(job, expected, "{path}");
     }
 }
 
 #[test]
-fn golden_jobs_are_stored_in_at_most_half_of_their_json() {
+fn stored_form_is_at_most_half_the_size_of_json() {
     let (mut stored_bytes, mut json_bytes) = (0, 0);
-    for (path, _, golden) in goldens() {
+    for (path, _, golden) in golden_jobs() {
         let job: Job = serde_json::from_value(golden).unwrap();
         let stored = rmp_serde::to_vec(&job).unwrap();
         assert_eq!(rmp_serde::from_slice::<Job>(&stored).unwrap(), job, "{path}");

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::configuration::{Configuration, type_of};
+use crate::configuration::{Configuration, plugin_type};
 use crate::namespace;
-use crate::plugin::{self, Call, PluginError, PortMapping};
+use crate::plugin::{self, PluginEnv, PluginError, PortMapping};
 
 /// The name of the interface inside a namespace.
 pub const INTERFACE: &str = "eth0";
@@ -23,7 +23,8 @@ pub struct RuntimeConf {
     /// The host ports to forward into the namespace.
     pub ports: Vec<PortMapping>,
     /// `CNI_ARGS`, as `KEY=VALUE;…`.
-    pub arguments: String,
+    #[serde(rename = "arguments")]
+    pub format_cni_args: String,
 }
 
 /// The plugin search path and timeout.
@@ -32,13 +33,16 @@ pub struct Plugins {
     /// The directories searched.
     pub directories: Vec<PathBuf>,
     /// The timeout of one call.
-    pub limit: Duration,
+    pub timeout: Duration,
 }
 
 impl Plugins {
     /// Checks that all plugins of a network are installed.
-    pub fn check(&self, configuration: &Configuration) -> Result<(), PluginError> {
-        configuration.plugins.iter().try_for_each(|plugin| plugin::find(&self.directories, type_of(plugin)).map(drop))
+    pub fn check_installed(&self, configuration: &Configuration) -> Result<(), PluginError> {
+        configuration
+            .plugins
+            .iter()
+            .try_for_each(|plugin| plugin::find(&self.directories, plugin_type(plugin)).map(drop))
     }
 
     /// Runs `ADD` on one plugin with the previous result and returns the new result. The caller must persist it at
@@ -50,15 +54,17 @@ impl Plugins {
         runtime_conf: &RuntimeConf,
         previous: &Value,
     ) -> Result<Value, PluginError> {
-        let program = plugin::find(&self.directories, type_of(plugin))?;
-        let input = input(configuration, plugin, runtime_conf, previous);
-        let stdout_bytes = self.call(&program, "ADD", runtime_conf, &runtime_conf.namespace, &input).await?;
+        let binary = plugin::find(&self.directories, plugin_type(plugin))?;
+        let input = plugin_input(configuration, plugin, runtime_conf, previous);
+        let stdout_bytes = self.call(&binary, "ADD", runtime_conf, &runtime_conf.namespace, &input).await?;
         // A plugin at the end of a chain may print nothing, which keeps the previous result.
         if stdout_bytes.iter().all(u8::is_ascii_whitespace) {
             return Ok(previous.clone());
         }
-        serde_json::from_slice(&stdout_bytes)
-            .map_err(|error| PluginError::InvalidResult { name: type_of(plugin).to_owned(), reason: error.to_string() })
+        serde_json::from_slice(&stdout_bytes).map_err(|error| PluginError::InvalidResult {
+            name: plugin_type(plugin).to_owned(),
+            reason: error.to_string(),
+        })
     }
 
     /// Runs `DEL` on all plugins, continuing past failures, and returns the first error. `result` is the last
@@ -77,10 +83,10 @@ impl Plugins {
         };
         let mut first_error = Ok(());
         for plugin in configuration.plugins.iter().rev() {
-            let outcome = match plugin::find(&self.directories, type_of(plugin)) {
-                Ok(program) => {
-                    let input = input(configuration, plugin, runtime_conf, result);
-                    self.call(&program, "DEL", runtime_conf, namespace, &input).await.map(drop)
+            let outcome = match plugin::find(&self.directories, plugin_type(plugin)) {
+                Ok(binary) => {
+                    let input = plugin_input(configuration, plugin, runtime_conf, result);
+                    self.call(&binary, "DEL", runtime_conf, namespace, &input).await.map(drop)
                 }
                 Err(error) => Err(error),
             };
@@ -91,27 +97,27 @@ impl Plugins {
 
     async fn call(
         &self,
-        program: &Path,
+        binary: &Path,
         command: &str,
         runtime_conf: &RuntimeConf,
         namespace: &Path,
         input: &Value,
     ) -> Result<Vec<u8>, PluginError> {
         let path = plugin::search_path(&self.directories);
-        let call = Call {
+        let call = PluginEnv {
             command,
-            container: &runtime_conf.id,
+            container_id: &runtime_conf.id,
             namespace,
             interface: INTERFACE,
-            arguments: &runtime_conf.arguments,
-            path: &path,
+            arguments: &runtime_conf.format_cni_args,
+            cni_path: &path,
         };
-        plugin::call(program, &call, input, self.limit).await
+        plugin::call(binary, &call, input, self.timeout).await
     }
 }
 
 /// Builds the JSON input of one plugin.
-fn input(
+fn plugin_input(
     configuration: &Configuration,
     plugin: &Map<String, Value>,
     runtime_conf: &RuntimeConf,
@@ -136,16 +142,16 @@ fn input(
 }
 
 /// Formats `CNI_ARGS`. Separators inside a name or value are replaced by `_`.
-pub fn arguments<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let safe = |text: &str| text.replace([';', '=', '\0', '\n'], "_");
-    let texts = pairs.into_iter().map(|(name, value)| {
-        let (safe_name, safe_value) = (safe(name), safe(value));
+pub fn format_cni_args<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let sanitize = |text: &str| text.replace([';', '=', '\0', '\n'], "_");
+    let entries = pairs.into_iter().map(|(name, value)| {
+        let (safe_name, safe_value) = (sanitize(name), sanitize(value));
         if safe_name != name || safe_value != value {
             tracing::warn!(argument = name, "CNI_ARGS cannot carry `;`, `=` or a line break; replaced by `_`");
         }
         format!("{safe_name}={safe_value}")
     });
-    texts.collect::<Vec<_>>().join(";")
+    entries.collect::<Vec<_>>().join(";")
 }
 
 #[cfg(test)]
@@ -154,13 +160,14 @@ mod tests {
     use crate::configuration::Bridge;
 
     #[test]
-    fn only_a_plugin_that_takes_ports_gets_them() {
+    fn only_plugins_with_the_port_mappings_capability_get_ports() {
         let configuration = Configuration::bridge(&Bridge::default());
         let port =
             PortMapping { host_port: 80, container_port: 8080, protocol: "tcp".to_owned(), host_ip: String::new() };
         let runtime_conf = RuntimeConf { id: "a".to_owned(), ports: vec![port], ..RuntimeConf::default() };
-        let input_for =
-            |at: usize| input(&configuration, &configuration.plugins[at], &runtime_conf, &json!({ "ips": [] }));
+        let input_for = |index: usize| {
+            plugin_input(&configuration, &configuration.plugins[index], &runtime_conf, &json!({ "ips": [] }))
+        };
         assert!(input_for(0)["runtimeConfig"].is_null());
         let ports = &input_for(2)["runtimeConfig"]["portMappings"];
         assert_eq!(*ports, json!([{ "hostPort": 80, "containerPort": 8080, "protocol": "tcp" }]));
@@ -169,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_cannot_smuggle_in_another() {
-        assert_eq!(arguments([("A", "b"), ("JOB", "x;IP=10.0.0.1")]), "A=b;JOB=x_IP_10.0.0.1");
+    fn separators_in_cni_args_are_replaced() {
+        assert_eq!(format_cni_args([("A", "b"), ("JOB", "x;IP=10.0.0.1")]), "A=b;JOB=x_IP_10.0.0.1");
     }
 }

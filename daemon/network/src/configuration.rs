@@ -26,7 +26,7 @@ const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
 pub const ADMIN_CHAIN: &str = "NOMAD-ADMIN";
 
 /// The configuration of a plugin or of a list.
-type Plugin = Map<String, Value>;
+type JsonObject = Map<String, Value>;
 
 /// The bridge that allocations share.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,17 +40,17 @@ pub struct Bridge {
     /// Hairpin mode (`client.bridge_network_hairpin_mode`).
     pub hairpin: Hairpin,
     /// Where the `host-local` plugin records address leases. Like the networks, it must not survive a reboot.
-    pub addresses: PathBuf,
+    pub ipam_dir: PathBuf,
 }
 
 /// Whether an allocation on the bridge can reach itself through a host port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Hairpin {
     /// Hairpin mode is enabled.
-    On,
+    Enabled,
     /// Hairpin mode is disabled.
     #[default]
-    Off,
+    Disabled,
 }
 
 impl Default for Bridge {
@@ -59,8 +59,8 @@ impl Default for Bridge {
             name: "nomad".to_owned(),
             subnet: "172.26.64.0/20".to_owned(),
             subnet6: None,
-            hairpin: Hairpin::Off,
-            addresses: "/var/run/cni".into(),
+            hairpin: Hairpin::Disabled,
+            ipam_dir: "/var/run/cni".into(),
         }
     }
 }
@@ -98,7 +98,7 @@ pub enum ConfigurationError {
     },
     /// No file defines the network.
     #[error("no CNI network {name:?} in {}; known: {known}", directory.display())]
-    Unknown {
+    UnknownNetwork {
         /// The network's name.
         name: String,
         /// The directory searched.
@@ -111,7 +111,7 @@ pub enum ConfigurationError {
 impl Configuration {
     /// The built-in bridge network: the `bridge`, `firewall` and `portmap` plugins.
     pub fn bridge(bridge: &Bridge) -> Self {
-        let Bridge { name, subnet, subnet6, hairpin, addresses } = bridge;
+        let Bridge { name, subnet, subnet6, hairpin, ipam_dir } = bridge;
         let mut ranges = vec![json!([{ "subnet": subnet }])];
         let mut routes = vec![json!({ "dst": "0.0.0.0/0" })];
         if let Some(subnet6) = subnet6 {
@@ -121,8 +121,8 @@ impl Configuration {
         let plugins = json!([
             {
                 "type": "bridge", "bridge": name, "ipMasq": true, "isGateway": true, "forceAddress": true,
-                "hairpinMode": *hairpin == Hairpin::On,
-                "ipam": { "type": "host-local", "dataDir": addresses, "ranges": ranges, "routes": routes },
+                "hairpinMode": *hairpin == Hairpin::Enabled,
+                "ipam": { "type": "host-local", "dataDir": ipam_dir, "ranges": ranges, "routes": routes },
             },
             { "type": "firewall", "backend": "iptables", "iptablesAdminChainName": ADMIN_CHAIN },
             { "type": "portmap", "capabilities": { "portMappings": true }, "snat": true },
@@ -145,7 +145,7 @@ impl Configuration {
         if loopback.iter().any(IpAddr::is_ipv6) {
             excluded.push(("conditionsV6", "::1".to_owned()));
         }
-        for plugin in self.plugins.iter_mut().filter(|plugin| type_of(plugin) == "portmap") {
+        for plugin in self.plugins.iter_mut().filter(|plugin| plugin_type(plugin) == "portmap") {
             for (key, range) in &excluded {
                 // portmap 1.6.0 rejects conditions that start with `!`, so lead with a match that the plugin makes
                 // anyway.
@@ -157,11 +157,17 @@ impl Configuration {
 
     /// Parses a configuration file: a plugin list or a single plugin.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
-        Self::assemble(object(&nomadd_text::decode(text).map_err(|error| error.to_string())?)?, |_| Ok(Vec::new()))
+        Self::assemble(
+            parse_object(&nomadd_text::decode(text).map_err(|error| error.to_string())?)?,
+            |_| Ok(Vec::new()),
+        )
     }
 
     /// Builds a configuration and appends the plugins that `extra_plugins` returns for the network's name.
-    fn assemble(root: Plugin, extra_plugins: impl FnOnce(&str) -> Result<Vec<Plugin>, String>) -> Result<Self, String> {
+    fn assemble(
+        root: JsonObject,
+        extra_plugins: impl FnOnce(&str) -> Result<Vec<JsonObject>, String>,
+    ) -> Result<Self, String> {
         let text = |key: &str| root.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (name, version) = (text("name"), highest_version(&root).unwrap_or_else(|| text("cniVersion")));
         if name.is_empty() {
@@ -173,7 +179,7 @@ impl Configuration {
         }
         let is_single = root.contains_key("type") && !root.contains_key("plugins");
         let is_inline_only = is_single || root.get("loadOnlyInlinedPlugins") == Some(&Value::Bool(true));
-        let mut plugins: Vec<Plugin> = match root.get("plugins") {
+        let mut plugins: Vec<JsonObject> = match root.get("plugins") {
             Some(Value::Array(plugins)) => {
                 plugins.iter().map(|plugin| plugin.as_object().cloned().unwrap_or_default()).collect()
             }
@@ -188,7 +194,7 @@ impl Configuration {
             return Err(format!("it has {} plugins; 1 to {MAX_PLUGINS} are expected", plugins.len()));
         }
         for plugin in &plugins {
-            match type_of(plugin) {
+            match plugin_type(plugin) {
                 "" => return Err("a plugin has no \"type\"".to_owned()),
                 kind if kind.contains('/') || kind.starts_with('.') => {
                     return Err(format!("the plugin type {kind:?} is not a plain file name"));
@@ -201,22 +207,22 @@ impl Configuration {
 }
 
 /// The highest supported version among `cniVersion` and `cniVersions`, as the specification requires.
-fn highest_version(root: &Plugin) -> Option<String> {
-    let listed = root.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
-    let offered: Vec<&str> = listed.chain(root.get("cniVersion")).filter_map(Value::as_str).collect();
+fn highest_version(root: &JsonObject) -> Option<String> {
+    let versions = root.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
+    let offered: Vec<&str> = versions.chain(root.get("cniVersion")).filter_map(Value::as_str).collect();
     VERSIONS.into_iter().rfind(|version| offered.contains(version)).map(str::to_owned)
 }
 
-fn read_object(path: &Path) -> Result<Plugin, ConfigurationError> {
+fn read_object(path: &Path) -> Result<JsonObject, ConfigurationError> {
     let malformed = |reason| ConfigurationError::Malformed { path: path.to_owned(), reason };
     let text = nomadd_fs::read_text(path, MAX_FILE_SIZE).map_err(|error| match error.kind {
         nomadd_fs::ReadErrorKind::Io(source) => ConfigurationError::Read { path: path.to_owned(), source },
         other => malformed(other.to_string()),
     })?;
-    object(&text).map_err(malformed)
+    parse_object(&text).map_err(malformed)
 }
 
-fn object(text: &str) -> Result<Plugin, String> {
+fn parse_object(text: &str) -> Result<JsonObject, String> {
     match serde_json::from_str(text).map_err(|error| error.to_string())? {
         Value::Object(object) => Ok(object),
         _ => Err("it is not a JSON object".to_owned()),
@@ -224,7 +230,7 @@ fn object(text: &str) -> Result<Plugin, String> {
 }
 
 /// Reads the plugins in `DIRECTORY/NETWORK/*.conf`, in file name order.
-fn plugins_in_subdirectory(directory: &Path, network: &str) -> Result<Vec<Plugin>, String> {
+fn plugins_in_subdirectory(directory: &Path, network: &str) -> Result<Vec<JsonObject>, String> {
     if network.contains('/') || network.starts_with('.') {
         return Ok(Vec::new());
     }
@@ -237,40 +243,42 @@ fn plugins_in_subdirectory(directory: &Path, network: &str) -> Result<Vec<Plugin
 }
 
 /// The name of a plugin's binary.
-pub fn type_of(plugin: &Map<String, Value>) -> &str {
+pub fn plugin_type(plugin: &Map<String, Value>) -> &str {
     plugin.get("type").and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Finds a network by name in a configuration directory.
 pub fn find(directory: &Path, name: &str) -> Result<Configuration, ConfigurationError> {
-    let (found, problems) = all(directory)?;
-    let known: Vec<String> = found.iter().map(|configuration| configuration.name.clone()).collect();
+    let (found, errors) = load_all(directory)?;
+    let names: Vec<String> = found.iter().map(|configuration| configuration.name.clone()).collect();
     match found.into_iter().find(|configuration| configuration.name == name) {
         Some(configuration) => Ok(configuration),
         // An unreadable file may be the one that defines the network, so report it.
-        None => Err(problems.into_iter().next().unwrap_or(ConfigurationError::Unknown {
+        None => Err(errors.into_iter().next().unwrap_or(ConfigurationError::UnknownNetwork {
             name: name.to_owned(),
             directory: directory.to_owned(),
-            known: if known.is_empty() { "none".to_owned() } else { known.join(", ") },
+            known: if names.is_empty() { "none".to_owned() } else { names.join(", ") },
         })),
     }
 }
 
 /// Returns the networks of a directory in file name order, and the errors of its invalid files. A missing directory has
 /// no networks.
-pub fn all(directory: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>), ConfigurationError> {
+pub fn load_all(directory: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>), ConfigurationError> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Vec::new())),
         entries => entries.map_err(|source| ConfigurationError::Read { path: directory.to_owned(), source })?,
     };
     let is_config_file = |path: &PathBuf| {
-        path.extension().and_then(|end| end.to_str()).is_some_and(|end| EXTENSIONS.contains(&end))
+        path.extension()
+            .and_then(|extension| extension.to_str())
+            .is_some_and(|extension| EXTENSIONS.contains(&extension))
             && !nomadd_fs::is_editor_or_os_file(path)
     };
     let mut paths: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(is_config_file).take(MAX_FILES).collect();
     paths.sort();
-    let (mut found, mut problems) = (Vec::<Configuration>::new(), Vec::new());
+    let (mut found, mut errors) = (Vec::<Configuration>::new(), Vec::new());
     for path in paths {
         let parsed = read_object(&path).and_then(|root| {
             Configuration::assemble(root, |name| plugins_in_subdirectory(directory, name))
@@ -278,12 +286,12 @@ pub fn all(directory: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationErr
         });
         match parsed {
             // As in other CNI runtimes, the first file that defines a name wins.
-            Ok(configuration) if found.iter().any(|known| known.name == configuration.name) => {}
+            Ok(configuration) if found.iter().any(|existing| existing.name == configuration.name) => {}
             Ok(configuration) => found.push(configuration),
-            Err(problem) => problems.push(problem),
+            Err(file_error) => errors.push(file_error),
         }
     }
-    Ok((found, problems))
+    Ok((found, errors))
 }
 
 #[cfg(test)]
@@ -291,15 +299,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bridge_has_an_address_a_firewall_and_ports() {
+    fn bridge_network_has_ipam_firewall_and_portmap() {
         let mut bridge = Bridge { name: "br9".to_owned(), ..Bridge::default() };
         let configuration = Configuration::bridge(&bridge);
-        assert_eq!(configuration.plugins.iter().map(type_of).collect::<Vec<_>>(), ["bridge", "firewall", "portmap"]);
+        assert_eq!(
+            configuration.plugins.iter().map(plugin_type).collect::<Vec<_>>(),
+            ["bridge", "firewall", "portmap"]
+        );
         assert_eq!(configuration.plugins[0]["bridge"], "br9");
         assert_eq!(configuration.plugins[0]["ipam"]["ranges"], json!([[{ "subnet": "172.26.64.0/20" }]]));
         assert_eq!(configuration.plugins[0]["hairpinMode"], false);
         bridge.subnet6 = Some("fd00:a::/64".to_owned());
-        bridge.hairpin = Hairpin::On;
+        bridge.hairpin = Hairpin::Enabled;
         let configuration = Configuration::bridge(&bridge);
         assert_eq!(configuration.plugins[0]["hairpinMode"], true);
         assert_eq!(configuration.plugins[0]["ipam"]["ranges"][1], json!([{ "subnet": "fd00:a::/64" }]));
@@ -321,9 +332,12 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_single_plugins_parse_and_invalid_files_are_explained() {
-        let one = Configuration::parse(br#"{"cniVersion":"0.4.0","name":"mine","type":"ptp","mtu":9}"#).unwrap();
-        assert_eq!((one.name.as_str(), type_of(&one.plugins[0]), &one.plugins[0]["mtu"]), ("mine", "ptp", &json!(9)));
+    fn parses_lists_and_single_plugins_and_reports_invalid_files() {
+        let single = Configuration::parse(br#"{"cniVersion":"0.4.0","name":"mine","type":"ptp","mtu":9}"#).unwrap();
+        assert_eq!(
+            (single.name.as_str(), plugin_type(&single.plugins[0]), &single.plugins[0]["mtu"]),
+            ("mine", "ptp", &json!(9))
+        );
         let list = br#"{"cniVersion":"1.0.0","name":"two","plugins":[{"type":"a"},{"type":"b"}]}"#;
         assert_eq!(Configuration::parse(list).unwrap().plugins.len(), 2);
         for (text, expected) in [
@@ -351,7 +365,7 @@ mod tests {
         write("mine.conflist", list.clone());
         let found = find(directory.path(), "mine").unwrap();
         assert_eq!(
-            (found.version.as_str(), found.plugins.iter().map(type_of).collect()),
+            (found.version.as_str(), found.plugins.iter().map(plugin_type).collect()),
             ("1.0.0", vec!["ptp", "tuning", "portmap"])
         );
         list["loadOnlyInlinedPlugins"] = json!(true);
@@ -360,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_found_by_its_name_and_one_that_is_missing_is_named_with_those_that_are_there() {
+    fn finds_a_network_by_name_or_lists_the_known_ones() {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         write("10-mine.conflist", r#"{"cniVersion":"1.0.0","name":"mine","plugins":[{"type":"ptp"}]}"#);
@@ -370,7 +384,7 @@ mod tests {
         assert!(error.contains("\"other\"") && error.contains("mine"), "{error}");
         write("20-torn.conf", "{");
         assert!(matches!(find(directory.path(), "other"), Err(ConfigurationError::Malformed { .. })));
-        assert_eq!(all(&directory.path().join("nowhere")).unwrap().0, []);
+        assert_eq!(load_all(&directory.path().join("nowhere")).unwrap().0, []);
     }
 
     #[test]
@@ -382,8 +396,8 @@ mod tests {
         write("mine.conflist", &list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
         write("._mine.conflist", b"\0\x05\x16\x07");
         write("mine/._10.conf", b"\0\x05\x16\x07");
-        let (found, problems) = all(directory.path()).unwrap();
-        assert_eq!((found.len(), problems.len()), (1, 0), "{problems:?}");
+        let (found, errors) = load_all(directory.path()).unwrap();
+        assert_eq!((found.len(), errors.len()), (1, 0), "{errors:?}");
         write("huge.conf", &vec![b' '; 2 << 20]);
         let error = find(directory.path(), "huge").unwrap_err().to_string();
         assert!(error.contains("huge.conf") && error.contains("limit of 1 MiB"), "{error}");

@@ -23,9 +23,10 @@ pub trait ReleasePorts: Debug + Send + Sync {
 
 impl PartialEq for Discovery {
     fn eq(&self, other: &Self) -> bool {
-        fn same<T: ?Sized>(a: Option<&Arc<T>>, b: Option<&Arc<T>>) -> bool {
+        fn is_same_arc<T: ?Sized>(a: Option<&Arc<T>>, b: Option<&Arc<T>>) -> bool {
             a.map(|a| Arc::as_ptr(a).cast::<()>()) == b.map(|b| Arc::as_ptr(b).cast::<()>())
         }
-        same(self.listeners.as_ref(), other.listeners.as_ref()) && same(self.resolver.as_ref(), other.resolver.as_ref())
+        is_same_arc(self.listeners.as_ref(), other.listeners.as_ref())
+            && is_same_arc(self.resolver.as_ref(), other.resolver.as_ref())
     }
 }

@@ -17,14 +17,14 @@ const MAX_PLUGINS: usize = 64;
 
 /// Returns each plugin's version. Debian builds plugins without one; the newest protocol version that they support is
 /// then used as a lower bound.
-pub async fn versions(programs: &BTreeMap<String, PathBuf>) -> BTreeMap<String, String> {
+pub async fn plugin_versions(plugins: &BTreeMap<String, PathBuf>) -> BTreeMap<String, String> {
     let mut versions = BTreeMap::new();
-    for (name, path) in programs {
+    for (name, path) in plugins {
         let mut command = Command::new(path);
         command.arg("--version");
         let Ok(output) = plugin::run(command, path, b"", TIMEOUT).await else { continue };
-        let text = [output.stdout_bytes, output.stderr_start].concat();
-        if let Some(version) = version(&String::from_utf8_lossy(&text)) {
+        let text = [output.stdout, output.stderr_prefix].concat();
+        if let Some(version) = extract_version(&String::from_utf8_lossy(&text)) {
             versions.insert(name.clone(), version);
         }
     }
@@ -32,13 +32,13 @@ pub async fn versions(programs: &BTreeMap<String, PathBuf>) -> BTreeMap<String, 
 }
 
 /// Lists the executables in the directories. The first one with a given name wins.
-pub fn programs(directories: &[PathBuf]) -> BTreeMap<String, PathBuf> {
+pub fn find_plugins(directories: &[PathBuf]) -> BTreeMap<String, PathBuf> {
     let mut found = BTreeMap::new();
     for entry in directories.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
-        let is_program = fs::metadata(entry.path())
+        let is_executable = fs::metadata(entry.path())
             .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
         if let (true, Ok(name)) = (
-            is_program && found.len() < MAX_PLUGINS && !nomadd_fs::is_editor_or_os_file(entry.path()),
+            is_executable && found.len() < MAX_PLUGINS && !nomadd_fs::is_editor_or_os_file(entry.path()),
             entry.file_name().into_string(),
         ) {
             found.entry(name).or_insert_with(|| entry.path());
@@ -48,9 +48,9 @@ pub fn programs(directories: &[PathBuf]) -> BTreeMap<String, PathBuf> {
 }
 
 /// Extracts the version from a plugin's output: `CNI bridge plugin v1.1.1`, or else the last protocol version.
-fn version(text: &str) -> Option<String> {
-    let parse_version = |word: &str| {
-        let trimmed = word.trim_matches(',').trim_start_matches('v');
+fn extract_version(text: &str) -> Option<String> {
+    let parse_version = |token: &str| {
+        let trimmed = token.trim_matches(',').trim_start_matches('v');
         let is_version = trimmed.starts_with(|first: char| first.is_ascii_digit()) && trimmed.contains('.');
         is_version.then(|| trimmed.to_owned())
     };
@@ -63,16 +63,16 @@ fn version(text: &str) -> Option<String> {
 }
 
 /// Whether the kernel supports bridges, built in or as a module.
-pub fn has_bridges() -> bool {
+pub fn supports_bridges() -> bool {
     if Path::new("/sys/module/bridge").exists() || Path::new("/proc/sys/net/bridge").exists() {
         return true;
     }
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let listed = |file: &str| {
+    let is_listed_in = |file: &str| {
         let text = fs::read_to_string(format!("/lib/modules/{release}/{file}")).unwrap_or_default();
         text.lines().any(|line| line.split(':').next().is_some_and(|path| path.contains("/bridge.ko")))
     };
-    listed("modules.builtin") || listed("modules.dep")
+    is_listed_in("modules.builtin") || is_listed_in("modules.dep")
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plugins_version_is_its_own_or_that_of_its_protocol() {
+    fn plugin_version_falls_back_to_the_protocol_version() {
         for (text, expected) in [
             ("CNI bridge plugin v1.1.1\nCNI protocol versions supported: 0.1.0, 1.0.0\n", Some("1.1.1")),
             (
@@ -91,7 +91,7 @@ mod tests {
             ("usage: something else", None),
             ("", None),
         ] {
-            assert_eq!(version(text).as_deref(), expected, "{text}");
+            assert_eq!(extract_version(text).as_deref(), expected, "{text}");
         }
     }
 }

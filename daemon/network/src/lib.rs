@@ -4,6 +4,7 @@
 //! drivers. Each network is recorded on disk, so that a restarted agent can restore or remove it.
 
 pub mod chain;
+pub mod cni_result;
 pub mod configuration;
 mod discovery;
 pub mod files;
@@ -11,7 +12,6 @@ pub mod fingerprint;
 pub mod namespace;
 pub mod networks;
 mod orphans;
-pub mod outcome;
 pub mod plugin;
 pub mod ports;
 mod record;

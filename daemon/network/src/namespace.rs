@@ -13,7 +13,7 @@ use tokio::process::Command;
 use crate::plugin::{self, PluginError};
 
 /// The file system type of namespace files.
-const NSFS: u64 = 0x6e73_6673;
+const NSFS_MAGIC: u64 = 0x6e73_6673;
 /// The timeout of the helper, which makes only a few system calls.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -25,7 +25,7 @@ pub enum NamespaceError {
     Helper(#[from] PluginError),
     /// The helper ran and failed.
     #[error("cannot create the network namespace {}: {reason}", path.display())]
-    Refused {
+    Create {
         /// The namespace file.
         path: PathBuf,
         /// The helper's error message.
@@ -43,21 +43,21 @@ pub enum NamespaceError {
 }
 
 /// Creates a namespace with its loopback interface up. `path` must not exist.
-pub async fn make(helper: &Path, path: &Path) -> Result<(), NamespaceError> {
+pub async fn create(helper: &Path, path: &Path) -> Result<(), NamespaceError> {
     let mut command = Command::new(helper);
     command.arg("netns").arg(path);
     let output = plugin::run(command, helper, b"", TIMEOUT).await?;
     if output.success && is_namespace(path) {
         return Ok(());
     }
-    let reason = String::from_utf8_lossy(&output.stderr_start).trim().chars().take(500).collect::<String>();
+    let reason = String::from_utf8_lossy(&output.stderr_prefix).trim().chars().take(500).collect::<String>();
     let reason = if reason.is_empty() { "the helper gave no reason".to_owned() } else { reason };
-    Err(NamespaceError::Refused { path: path.to_owned(), reason })
+    Err(NamespaceError::Create { path: path.to_owned(), reason })
 }
 
 /// Whether `path` is a mounted namespace. After a reboot only the empty file remains.
 pub fn is_namespace(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|stat| u64::try_from(stat.f_type).is_ok_and(|kind| kind == NSFS))
+    rustix::fs::statfs(path).is_ok_and(|stat| u64::try_from(stat.f_type).is_ok_and(|kind| kind == NSFS_MAGIC))
 }
 
 /// Removes a namespace or its leftover file. The kernel deletes its interfaces once no process uses it.

@@ -20,13 +20,13 @@ use tokio::sync::{Mutex, OnceCell, Semaphore};
 use crate::chain::{Plugins, RuntimeConf};
 use crate::configuration::{self, Bridge, Configuration, ConfigurationError};
 use crate::discovery::Discovery;
-use crate::files::{self, OwnNamespace};
+use crate::files::{self, NetworkIsolation};
 use crate::namespace::{self, NamespaceError};
 use crate::orphans::Orphans;
 use crate::plugin::{self, PluginError, PortMapping};
 use crate::ports::{Listeners, Protocol};
 use crate::record::Record;
-use crate::{outcome, rules};
+use crate::{cni_result, rules};
 
 /// How many networks are set up or torn down at once. Plugins mostly wait for the global iptables lock.
 const MAX_CONCURRENT: usize = 4;
@@ -37,37 +37,37 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum backoff between attempts to tear down an unused network.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The name of the namespace file in a network's directory.
-const NAMESPACE: &str = "namespace";
+const NAMESPACE_FILE: &str = "namespace";
 
 /// The host's network settings.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The directory that holds the state of all networks.
-    pub directory: PathBuf,
+    pub state_dir: PathBuf,
     /// The binary that creates namespaces, `nomadd-executor`.
     pub helper: PathBuf,
     /// The plugin directories (`client.cni_path`).
-    pub plugins: Vec<PathBuf>,
+    pub plugin_dirs: Vec<PathBuf>,
     /// The directory of CNI configurations (`client.cni_config_dir`).
-    pub configurations: PathBuf,
+    pub config_dir: PathBuf,
     /// The bridge that allocations share.
     pub bridge: Bridge,
     /// The timeout of one plugin call.
-    pub limit: Duration,
+    pub plugin_timeout: Duration,
     /// The agent's DNS and catalog listeners.
     pub discovery: Discovery,
 }
 
 impl Config {
     /// Nomad's defaults, plus the directories where distributions install the plugins.
-    pub fn new(directory: PathBuf, helper: PathBuf) -> Self {
+    pub fn new(state_dir: PathBuf, helper: PathBuf) -> Self {
         Self {
-            directory,
+            state_dir,
             helper,
-            plugins: ["/opt/cni/bin", "/usr/libexec/cni", "/usr/lib/cni"].map(PathBuf::from).into(),
-            configurations: "/opt/cni/config".into(),
+            plugin_dirs: ["/opt/cni/bin", "/usr/libexec/cni", "/usr/lib/cni"].map(PathBuf::from).into(),
+            config_dir: "/opt/cni/config".into(),
             bridge: Bridge::default(),
-            limit: plugin::TIMEOUT,
+            plugin_timeout: plugin::TIMEOUT,
             discovery: Discovery::default(),
         }
     }
@@ -131,7 +131,7 @@ pub enum RestoredNetwork {
     /// The network is incomplete or was lost in a reboot. Tear it down before setting it up again.
     Broken,
     /// There is no such network.
-    Nothing,
+    NotFound,
 }
 
 /// An error setting up a network. The partial setup has been removed unless the error says otherwise.
@@ -139,7 +139,7 @@ pub enum RestoredNetwork {
 pub enum AttachError {
     /// The network's files cannot be written.
     #[error("cannot write {}", path.display())]
-    Files {
+    WriteFiles {
         /// The network's directory.
         path: PathBuf,
         /// The underlying error.
@@ -153,13 +153,13 @@ pub enum AttachError {
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
     /// A plugin failed.
-    #[error("failed to configure network{}", left.as_ref().map(|left| format!(" (cleanup is incomplete and will be retried: {left})")).unwrap_or_default())]
+    #[error("failed to configure network{}", cleanup_error.as_ref().map(|error| format!(" (cleanup is incomplete and will be retried: {error})")).unwrap_or_default())]
     Plugin {
         /// The plugin's error.
         #[source]
         source: PluginError,
         /// The cleanup error, if the cleanup failed too.
-        left: Option<String>,
+        cleanup_error: Option<String>,
     },
     /// A DNS setting would break its line in `resolv.conf`.
     #[error("{0:?} is not a valid resolv.conf value")]
@@ -182,9 +182,9 @@ pub struct Networks {
     /// Serializes firewall changes: two concurrent checks would both add the rules.
     firewall_lock: Mutex<()>,
     /// The networks that this agent has set up or restored.
-    current: std::sync::Mutex<BTreeMap<String, Arc<Attachment>>>,
+    active: std::sync::Mutex<BTreeMap<String, Arc<Attachment>>>,
     /// The networks whose teardown is pending or has failed.
-    leftovers: std::sync::Mutex<BTreeSet<String>>,
+    pending_teardown: std::sync::Mutex<BTreeSet<String>>,
     /// Plugin processes of a previous agent. Scanned on the first teardown that runs plugins.
     orphans: OnceCell<Orphans>,
 }
@@ -192,26 +192,26 @@ pub struct Networks {
 impl Networks {
     /// Creates the manager without changing the host.
     pub fn new(config: Config, runtime: Runtime) -> Self {
-        let plugins = Plugins { directories: config.plugins.clone(), limit: config.limit };
+        let plugins = Plugins { directories: config.plugin_dirs.clone(), timeout: config.plugin_timeout };
         let (permits, firewall_lock) = (Semaphore::new(MAX_CONCURRENT), Mutex::new(()));
-        let (current, leftovers, orphans) = Default::default();
-        Self { config, plugins, runtime, permits, firewall_lock, current, leftovers, orphans }
+        let (active, pending_teardown, orphans) = Default::default();
+        Self { config, plugins, runtime, permits, firewall_lock, active, pending_teardown, orphans }
     }
 
     /// Returns a network that is set up.
-    pub fn current(&self, id: &str) -> Option<Arc<Attachment>> {
-        self.lock().get(id).cloned()
+    pub fn active(&self, id: &str) -> Option<Arc<Attachment>> {
+        self.lock_active().get(id).cloned()
     }
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Attachment>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Attachment>>> {
+        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn leftovers(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending_teardown(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.pending_teardown.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn remember(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
+    fn track(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
         let attachment = Arc::new(attachment);
-        self.lock().insert(id.to_owned(), Arc::clone(&attachment));
-        self.leftovers().remove(id);
+        self.lock_active().insert(id.to_owned(), Arc::clone(&attachment));
+        self.pending_teardown().remove(id);
         attachment
     }
 
@@ -235,10 +235,12 @@ impl Networks {
     /// Redirects the DNS queries of a bridge network to the agent, unless its job sets its own name servers.
     async fn redirect_dns(&self, record: &Record, directory: &Path) {
         let Some(resolver) = &self.config.discovery.resolver else { return };
-        let own_servers = record.dns.as_ref().and_then(|dns| dns.servers.as_ref()).is_some_and(|list| !list.is_empty());
+        let has_custom_servers =
+            record.dns.as_ref().and_then(|dns| dns.servers.as_ref()).is_some_and(|list| !list.is_empty());
         let uses_bridge =
             |plugin: &serde_json::Map<_, _>| plugin.get("bridge").is_some_and(|name| *name == *self.config.bridge.name);
-        if own_servers || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(uses_bridge)
+        if has_custom_servers
+            || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(uses_bridge)
         {
             return;
         }
@@ -251,19 +253,19 @@ impl Networks {
         }
     }
 
-    fn directory(&self, id: &str) -> PathBuf {
-        self.config.directory.join(id)
+    fn network_dir(&self, id: &str) -> PathBuf {
+        self.config.state_dir.join(id)
     }
 
     /// Sets up a network. Leftovers of a previous agent must be torn down first.
     pub async fn attach(&self, request: &Request) -> Result<Arc<Attachment>, AttachError> {
-        if let Some(invalid_value) = request.dns.as_ref().and_then(files::invalid_value) {
+        if let Some(invalid_value) = request.dns.as_ref().and_then(files::find_invalid_value) {
             return Err(AttachError::InvalidDns(invalid_value.to_owned()));
         }
         if !request.hostname.is_empty() && !files::is_single_field(&request.hostname) {
             return Err(AttachError::InvalidHostname(request.hostname.clone()));
         }
-        let directory = self.directory(&request.id);
+        let directory = self.network_dir(&request.id);
         let configuration = match &request.mode {
             Mode::Host | Mode::None => None,
             Mode::Bridge => {
@@ -271,33 +273,33 @@ impl Networks {
                 bridge.exclude_loopback(&self.loopback_in_use(&request.ports).await);
                 Some(bridge)
             }
-            Mode::Cni(name) => Some(configuration::find(&self.config.configurations, name)?),
+            Mode::Cni(name) => Some(configuration::find(&self.config.config_dir, name)?),
         };
         let runtime_conf = RuntimeConf {
             id: request.id.clone(),
-            namespace: if request.mode == Mode::Host { PathBuf::new() } else { directory.join(NAMESPACE) },
+            namespace: if request.mode == Mode::Host { PathBuf::new() } else { directory.join(NAMESPACE_FILE) },
             ports: request.ports.clone(),
-            arguments: request.arguments.clone(),
+            format_cni_args: request.arguments.clone(),
         };
         let mut record = Record::new(configuration, runtime_conf);
         record.hostname.clone_from(&request.hostname);
         record.dns.clone_from(&request.dns);
         let _permit = self.permits.acquire().await.map_err(|_| AttachError::ShuttingDown)?;
-        self.write(&directory, record.clone()).await?;
+        self.persist(&directory, record.clone()).await?;
         match self.set_up(&mut record, request).await {
             Ok(()) => {
                 record.complete = true;
-                let written = self.write(&directory, record.clone()).await;
-                if let Err(error) = written {
+                let write_result = self.persist(&directory, record.clone()).await;
+                if let Err(error) = write_result {
                     self.tear_down(&record, &directory).await;
                     return Err(error);
                 }
                 self.redirect_dns(&record, &directory).await;
-                Ok(self.remember(&request.id, attachment(&record, &directory)))
+                Ok(self.track(&request.id, attachment_from_record(&record, &directory)))
             }
             Err(mut error) => {
                 let cleanup_error = self.tear_down(&record, &directory).await;
-                if let AttachError::Plugin { left, .. } = &mut error {
+                if let AttachError::Plugin { cleanup_error: left, .. } = &mut error {
                     *left = cleanup_error;
                 }
                 Err(error)
@@ -309,11 +311,11 @@ impl Networks {
     /// port that is mapped from all addresses. Traffic to them must not be forwarded to the allocation.
     async fn loopback_in_use(&self, ports: &[PortMapping]) -> Vec<IpAddr> {
         let wildcard_ports = ports.iter().filter(|port| port.host_ip.is_empty());
-        let numbers: Vec<u16> = wildcard_ports.map(|port| port.host_port).collect();
-        if numbers.is_empty() {
+        let host_ports: Vec<u16> = wildcard_ports.map(|port| port.host_port).collect();
+        if host_ports.is_empty() {
             return Vec::new();
         }
-        let probe = move || Listeners::read(&[Protocol::Tcp, Protocol::Udp]).on_loopback(&numbers);
+        let probe = move || Listeners::read(&[Protocol::Tcp, Protocol::Udp]).loopback_addresses(&host_ports);
         self.runtime.pool.run(probe).await.unwrap_or_default()
     }
 
@@ -322,27 +324,27 @@ impl Networks {
             return Ok(());
         }
         if let Some(configuration) = &record.configuration
-            && let Err(source) = self.plugins.check(configuration)
+            && let Err(source) = self.plugins.check_installed(configuration)
         {
             // No plugin ran, so there is nothing to tear down.
             record.configuration = None;
-            return Err(AttachError::Plugin { source, left: None });
+            return Err(AttachError::Plugin { source, cleanup_error: None });
         }
-        namespace::make(&self.config.helper, &record.runtime_conf.namespace).await?;
+        namespace::create(&self.config.helper, &record.runtime_conf.namespace).await?;
         if request.mode == Mode::Bridge {
             self.allow_bridge_traffic().await;
         }
         let Some(configuration) = record.configuration.clone() else { return Ok(()) };
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
         for attempt in 1.. {
-            let error = match self.add(record, &configuration).await {
-                Ok(result) => match outcome::read(&result) {
+            let error = match self.run_add(record, &configuration).await {
+                Ok(result) => match cni_result::parse(&result) {
                     Ok(outcome) => {
-                        record.set_outcome(outcome);
+                        record.set_result(outcome);
                         return Ok(());
                     }
                     Err(reason) => {
-                        let name = configuration.plugins.last().map(configuration::type_of).unwrap_or_default();
+                        let name = configuration.plugins.last().map(configuration::plugin_type).unwrap_or_default();
                         PluginError::InvalidResult { name: name.to_owned(), reason }
                     }
                 },
@@ -352,7 +354,7 @@ impl Networks {
             // A missing or slow plugin would fail again.
             let is_permanent = !matches!(error, PluginError::Failed { .. });
             if is_permanent || attempt >= MAX_ATTEMPTS {
-                return Err(AttachError::Plugin { source: error, left: None });
+                return Err(AttachError::Plugin { source: error, cleanup_error: None });
             }
             tracing::warn!(id = request.id, %error, attempt, "network setup failed; retrying");
             // `DEL` may fail on what `ADD` never created. The next attempt shows whether that matters.
@@ -365,21 +367,24 @@ impl Networks {
 
     /// Runs `ADD` on each plugin and returns the last result. After each call, persists the newest result that has
     /// addresses, because the earlier plugins need it for `DEL`.
-    async fn add(&self, record: &mut Record, configuration: &Configuration) -> Result<serde_json::Value, AttachError> {
+    async fn run_add(
+        &self,
+        record: &mut Record,
+        configuration: &Configuration,
+    ) -> Result<serde_json::Value, AttachError> {
         let mut result = serde_json::Value::Null;
         for plugin in &configuration.plugins {
-            let added = self.plugins.add(configuration, plugin, &record.runtime_conf, &result).await;
-            result = added.map_err(|source| AttachError::Plugin { source, left: None })?;
-            if outcome::read(&result).is_err() {
+            let add_result = self.plugins.add(configuration, plugin, &record.runtime_conf, &result).await;
+            result = add_result.map_err(|source| AttachError::Plugin { source, cleanup_error: None })?;
+            if cni_result::parse(&result).is_err() {
                 continue;
             }
             record.result.clone_from(&result);
-            let (record, directory) = (record.clone(), self.directory(&record.runtime_conf.id));
-            let written = self
-                .runtime
-                .pool
-                .run(move || record.write(&directory).map_err(|source| AttachError::Files { path: directory, source }));
-            written.await.unwrap_or(Err(AttachError::ShuttingDown))?;
+            let (record, directory) = (record.clone(), self.network_dir(&record.runtime_conf.id));
+            let write_result = self.runtime.pool.run(move || {
+                record.write(&directory).map_err(|source| AttachError::WriteFiles { path: directory, source })
+            });
+            write_result.await.unwrap_or(Err(AttachError::ShuttingDown))?;
         }
         Ok(result)
     }
@@ -390,7 +395,7 @@ impl Networks {
         if Path::new("/sys/class/net").join(&self.config.bridge.name).exists() {
             self.allow_bridge_traffic().await;
         }
-        for directory in self.ids_with_prefix("").iter().map(|id| self.directory(id)) {
+        for directory in self.ids_with_prefix("").iter().map(|id| self.network_dir(id)) {
             if let Some(record) = Record::read(&directory).ok().flatten().filter(|record| record.complete) {
                 self.redirect_dns(&record, &directory).await;
             }
@@ -411,10 +416,10 @@ impl Networks {
     }
 
     /// Returns the networks with an incomplete teardown that still forward one of these host ports.
-    pub fn leftovers_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
-        let left = self.leftovers().clone();
-        let conflicts = left.into_iter().filter_map(|id| {
-            let record = Record::read(&self.directory(&id)).ok()??;
+    pub fn pending_teardowns_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
+        let pending = self.pending_teardown().clone();
+        let conflicts = pending.into_iter().filter_map(|id| {
+            let record = Record::read(&self.network_dir(&id)).ok()??;
             let port = record.runtime_conf.ports.iter().map(|port| port.host_port).find(|port| ports.contains(port))?;
             Some((id, port))
         });
@@ -423,10 +428,10 @@ impl Networks {
 
     /// Tears down a network in any state, including one of a previous agent. After an error the caller must retry.
     pub async fn detach(&self, id: &str) -> Result<(), String> {
-        let directory = self.directory(id);
-        self.lock().remove(id);
+        let directory = self.network_dir(id);
+        self.lock_active().remove(id);
         if !directory.exists() {
-            self.leftovers().remove(id);
+            self.pending_teardown().remove(id);
             return Ok(());
         }
         let record = Record::read(&directory).map_err(|error| error_chain(&error))?;
@@ -436,16 +441,16 @@ impl Networks {
         let _permit = self.permits.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
         // The record is written first, so without one at most the namespace exists.
         let runtime_conf =
-            RuntimeConf { id: id.to_owned(), namespace: directory.join(NAMESPACE), ..RuntimeConf::default() };
+            RuntimeConf { id: id.to_owned(), namespace: directory.join(NAMESPACE_FILE), ..RuntimeConf::default() };
         let record = record.unwrap_or_else(|| Record::new(None, runtime_conf));
         let cleanup_error = self.tear_down(&record, &directory).await;
         match cleanup_error {
             None => {
-                self.leftovers().remove(id);
+                self.pending_teardown().remove(id);
                 Ok(())
             }
             Some(reason) => {
-                self.leftovers().insert(id.to_owned());
+                self.pending_teardown().insert(id.to_owned());
                 Err(reason)
             }
         }
@@ -453,26 +458,27 @@ impl Networks {
 
     /// Waits until no plugin started by a previous agent is still working on the network.
     async fn wait_for_orphans(&self, id: &str) {
-        let plugins = plugin::search_path(&self.config.plugins);
+        let search_path = plugin::search_path(&self.config.plugin_dirs);
         let find = || {
-            let plugins = plugins.clone();
-            async { self.runtime.pool.run(move || Orphans::find(&plugins)).await.unwrap_or_default() }
+            let search_path = search_path.clone();
+            async { self.runtime.pool.run(move || Orphans::find(&search_path)).await.unwrap_or_default() }
         };
-        self.orphans.get_or_init(find).await.wait_or_kill(id, &plugins, self.config.limit).await;
+        self.orphans.get_or_init(find).await.wait_or_kill(id, &search_path, self.config.plugin_timeout).await;
     }
 
     /// Returns an error message if the teardown is incomplete.
     async fn tear_down(&self, record: &Record, directory: &Path) -> Option<String> {
-        let mut problem = None;
+        let mut plugin_error = None;
         if let Some(configuration) = &record.configuration
             && let Err(error) = self.plugins.del(configuration, &record.runtime_conf, &record.result).await
         {
             // Retry once: another process may have held the iptables lock for too long.
-            let retried = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
-            problem = retried.err().map(|_| error_chain(&error));
+            let retry_result = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
+            plugin_error = retry_result.err().map(|_| error_chain(&error));
         }
-        let (path, directory, complete) = (directory.join(NAMESPACE), directory.to_owned(), problem.is_none());
-        let removed = self.runtime.pool.run(move || {
+        let (path, directory, complete) =
+            (directory.join(NAMESPACE_FILE), directory.to_owned(), plugin_error.is_none());
+        let remove_result = self.runtime.pool.run(move || {
             // Removing the namespace removes its interfaces, even if the plugins failed.
             namespace::remove(&path).map_err(|error| error_chain(&error))?;
             if !complete {
@@ -483,13 +489,13 @@ impl Networks {
                 _ => Ok(()),
             }
         });
-        let removed = removed.await.unwrap_or_else(|_| Err("the agent is shutting down".to_owned()));
-        problem.or(removed.err())
+        let remove_result = remove_result.await.unwrap_or_else(|_| Err("the agent is shutting down".to_owned()));
+        plugin_error.or(remove_result.err())
     }
 
     /// Restores a network that a previous agent set up.
     pub fn restore(&self, id: &str) -> RestoredNetwork {
-        let directory = self.directory(id);
+        let directory = self.network_dir(id);
         match Record::read(&directory) {
             Ok(Some(record)) => {
                 let namespace_path = record.runtime_conf.namespace.as_os_str();
@@ -497,36 +503,36 @@ impl Networks {
                 if !record.complete || !alive {
                     return RestoredNetwork::Broken;
                 }
-                RestoredNetwork::Intact(self.remember(id, attachment(&record, &directory)))
+                RestoredNetwork::Intact(self.track(id, attachment_from_record(&record, &directory)))
             }
-            Ok(None) if !directory.exists() => RestoredNetwork::Nothing,
+            Ok(None) if !directory.exists() => RestoredNetwork::NotFound,
             Ok(None) | Err(_) => RestoredNetwork::Broken,
         }
     }
 
     /// The port mappings that were requested for a network.
     pub fn ports(&self, id: &str) -> Vec<PortMapping> {
-        let record = Record::read(&self.directory(id)).ok().flatten();
+        let record = Record::read(&self.network_dir(id)).ok().flatten();
         record.map(|record| record.runtime_conf.ports).unwrap_or_default()
     }
 
     /// Lists the networks whose id starts with `prefix`.
     pub fn ids_with_prefix(&self, prefix: &str) -> Vec<String> {
-        let entries = fs::read_dir(&self.config.directory).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.config.state_dir).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.starts_with(prefix)).collect()
     }
 
     /// Tears down unused networks, retrying until it succeeds: their rules would misroute other allocations' packets.
-    pub async fn sweep(&self, ids: Vec<String>) {
+    pub async fn remove_unused(&self, ids: Vec<String>) {
         // Mark them all first, so that an allocation that gets one of their ports detects the conflict.
-        self.leftovers().extend(ids.iter().cloned());
+        self.pending_teardown().extend(ids.iter().cloned());
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let mut is_clean = true;
             for id in &ids {
                 // It may have been torn down or reused in the meantime.
-                if !self.leftovers().contains(id) {
+                if !self.pending_teardown().contains(id) {
                     continue;
                 }
                 match self.detach(id).await {
@@ -545,42 +551,45 @@ impl Networks {
     }
 
     /// Writes the record and the files that tasks see.
-    async fn write(&self, directory: &Path, record: Record) -> Result<(), AttachError> {
+    async fn persist(&self, directory: &Path, record: Record) -> Result<(), AttachError> {
         let directory = directory.to_owned();
-        let written = self.runtime.pool.run(move || {
+        let write_result = self.runtime.pool.run(move || {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-            let written = created.and_then(|()| record.write(&directory)).and_then(|()| {
-                let texts = task_files(&record);
-                texts.iter().try_for_each(|(name, text)| fs::write(directory.join(name), text))
+            let write_result = created.and_then(|()| record.write(&directory)).and_then(|()| {
+                let contents = task_files(&record);
+                contents.iter().try_for_each(|(name, text)| fs::write(directory.join(name), text))
             });
-            written.map_err(|source| AttachError::Files { path: directory, source })
+            write_result.map_err(|source| AttachError::WriteFiles { path: directory, source })
         });
-        written.await.unwrap_or(Err(AttachError::ShuttingDown))
+        write_result.await.unwrap_or(Err(AttachError::ShuttingDown))
     }
 }
 
 /// The files that tasks see, by name, with their content.
 fn task_files(record: &Record) -> BTreeMap<&'static str, String> {
-    let own_namespace =
-        if record.runtime_conf.namespace.as_os_str().is_empty() { OwnNamespace::No } else { OwnNamespace::Yes };
-    let mut texts = BTreeMap::new();
-    if own_namespace == OwnNamespace::Yes || record.dns.is_some() {
-        texts.insert("resolv.conf", files::of_host(record.dns.as_ref(), own_namespace));
+    let isolation = if record.runtime_conf.namespace.as_os_str().is_empty() {
+        NetworkIsolation::Host
+    } else {
+        NetworkIsolation::Isolated
+    };
+    let mut contents = BTreeMap::new();
+    if isolation == NetworkIsolation::Isolated || record.dns.is_some() {
+        contents.insert("resolv.conf", files::resolv_conf_from_host(record.dns.as_ref(), isolation));
     }
-    if own_namespace == OwnNamespace::Yes {
+    if isolation == NetworkIsolation::Isolated {
         // Without an interface the hostname resolves to loopback.
         let has_no_address = record.address.is_empty() && record.address6.is_empty();
-        let first = if has_no_address { "127.0.0.1" } else { &record.address };
-        let gateway = outcome::gateway(&record.result);
-        texts.insert("hosts", files::hosts(gateway, &[first, &record.address6], &record.hostname));
+        let primary_address = if has_no_address { "127.0.0.1" } else { &record.address };
+        let gateway = cni_result::gateway(&record.result);
+        contents.insert("hosts", files::render_hosts(gateway, &[primary_address, &record.address6], &record.hostname));
     }
     if !record.hostname.is_empty() {
-        texts.insert("hostname", format!("{}\n", record.hostname));
+        contents.insert("hostname", format!("{}\n", record.hostname));
     }
-    texts
+    contents
 }
 
-fn attachment(record: &Record, directory: &Path) -> Attachment {
+fn attachment_from_record(record: &Record, directory: &Path) -> Attachment {
     let Record {
         version: _,
         configuration: _,

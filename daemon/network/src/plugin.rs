@@ -41,11 +41,11 @@ pub struct PortMapping {
 
 /// The `CNI_*` environment of a plugin call.
 #[derive(Clone, Debug)]
-pub struct Call<'a> {
+pub struct PluginEnv<'a> {
     /// `ADD` or `DEL`.
     pub command: &'a str,
     /// The container ID.
-    pub container: &'a str,
+    pub container_id: &'a str,
     /// The namespace's path; empty when it is gone.
     pub namespace: &'a Path,
     /// The interface inside the namespace.
@@ -53,7 +53,7 @@ pub struct Call<'a> {
     /// `KEY=VALUE;…`.
     pub arguments: &'a str,
     /// The plugin search path, for plugins that delegate to others.
-    pub path: &'a str,
+    pub cni_path: &'a str,
 }
 
 /// An error running a plugin.
@@ -69,7 +69,7 @@ pub enum PluginError {
     },
     /// The plugin could not be started, or its pipes failed.
     #[error("cannot run the CNI plugin {}", program.display())]
-    System {
+    Io {
         /// The plugin's binary.
         program: PathBuf,
         /// The underlying error.
@@ -77,12 +77,12 @@ pub enum PluginError {
         source: io::Error,
     },
     /// The plugin timed out.
-    #[error("the CNI plugin {} was killed: it took more than {} s", program.display(), limit.as_secs())]
+    #[error("the CNI plugin {} was killed: it took more than {} s", program.display(), timeout.as_secs())]
     TimedOut {
         /// The plugin's binary.
         program: PathBuf,
         /// The timeout.
-        limit: Duration,
+        timeout: Duration,
     },
     /// The plugin's output exceeded the limit.
     #[error("the CNI plugin {} was killed: its output is longer than {MAX_STDOUT} bytes", program.display())]
@@ -91,12 +91,12 @@ pub enum PluginError {
         program: PathBuf,
     },
     /// The plugin reported an error.
-    #[error("the CNI plugin {name:?} failed: {message}")]
+    #[error("the CNI plugin {name:?} failed: {reason}")]
     Failed {
         /// The plugin.
         name: String,
         /// The plugin's message.
-        message: String,
+        reason: String,
     },
     /// The plugin's output is not a valid result.
     #[error("the CNI plugin {name:?} returned an invalid result: {reason}")]
@@ -120,23 +120,28 @@ pub fn search_path(directories: &[PathBuf]) -> String {
 }
 
 /// Calls a plugin and returns its standard output.
-pub async fn call(program: &Path, call: &Call<'_>, input: &Value, limit: Duration) -> Result<Vec<u8>, PluginError> {
-    let Call { command, container, namespace, interface, arguments, path } = call;
+pub async fn call(
+    program: &Path,
+    env: &PluginEnv<'_>,
+    input: &Value,
+    timeout: Duration,
+) -> Result<Vec<u8>, PluginError> {
+    let PluginEnv { command, container_id, namespace, interface, arguments, cni_path } = env;
     let mut process = Command::new(program);
     process
         .env("CNI_COMMAND", command)
-        .env("CNI_CONTAINERID", container)
+        .env("CNI_CONTAINERID", container_id)
         .env("CNI_NETNS", namespace)
         .env("CNI_IFNAME", interface)
         .env("CNI_ARGS", arguments)
-        .env("CNI_PATH", path);
-    let PluginOutput { success, stdout_bytes, stderr_start } =
-        run(process, program, input.to_string().as_bytes(), limit).await?;
+        .env("CNI_PATH", cni_path);
+    let PluginOutput { success, stdout, stderr_prefix } =
+        run(process, program, input.to_string().as_bytes(), timeout).await?;
     if success {
-        return Ok(stdout_bytes);
+        return Ok(stdout);
     }
     let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    Err(PluginError::Failed { name, message: message(&stdout_bytes, &stderr_start) })
+    Err(PluginError::Failed { name, reason: error_message(&stdout, &stderr_prefix) })
 }
 
 /// The exit status and output of a process.
@@ -144,9 +149,9 @@ pub struct PluginOutput {
     /// Whether it exited with 0.
     pub success: bool,
     /// Its standard output.
-    pub stdout_bytes: Vec<u8>,
+    pub stdout: Vec<u8>,
     /// The beginning of its standard error.
-    pub stderr_start: Vec<u8>,
+    pub stderr_prefix: Vec<u8>,
 }
 
 /// Runs a process to completion with only the environment variables set on `command`.
@@ -154,9 +159,9 @@ pub async fn run(
     mut command: Command,
     program: &Path,
     input: &[u8],
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<PluginOutput, PluginError> {
-    let system_error = |source| PluginError::System { program: program.to_owned(), source };
+    let io_error = |source| PluginError::Io { program: program.to_owned(), source };
     let environment: Vec<_> =
         command.as_std().get_envs().filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect();
     command
@@ -169,17 +174,17 @@ pub async fn run(
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true);
-    let mut child = command.spawn().map_err(system_error)?;
-    let result = tokio::time::timeout(limit, communicate(&mut child, input)).await;
+    let mut child = command.spawn().map_err(io_error)?;
+    let result = tokio::time::timeout(timeout, communicate(&mut child, input)).await;
     let outcome = match result {
-        Err(_) => Err(PluginError::TimedOut { program: program.to_owned(), limit }),
+        Err(_) => Err(PluginError::TimedOut { program: program.to_owned(), timeout }),
         Ok(Ok(Some(output))) => return Ok(output),
         Ok(Ok(None)) => Err(PluginError::OutputTooLarge { program: program.to_owned() }),
-        Ok(Err(source)) => Err(system_error(source)),
+        Ok(Err(source)) => Err(io_error(source)),
     };
     // Kill its children too, such as iptables and delegated plugins.
     if let Some(group) = child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
-        let _gone = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
+        let _ignored = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
     }
     drop(child.kill().await);
     outcome
@@ -201,44 +206,40 @@ async fn communicate(child: &mut Child, input: &[u8]) -> io::Result<Option<Plugi
         let read = stdout.take(MAX_STDOUT as u64 + 1).read_to_end(&mut stdout_bytes).await?;
         Ok::<bool, io::Error>(read <= MAX_STDOUT)
     };
-    let ((), complete, stderr_start) = tokio::join!(write_input, read_output, read_start(&mut stderr));
-    if !complete? {
+    let ((), within_limit, stderr_prefix) = tokio::join!(write_input, read_output, read_prefix(&mut stderr));
+    if !within_limit? {
         return Ok(None);
     }
     let status = child.wait().await?;
-    Ok(Some(PluginOutput { success: status.success(), stdout_bytes, stderr_start: stderr_start? }))
+    Ok(Some(PluginOutput { success: status.success(), stdout: stdout_bytes, stderr_prefix: stderr_prefix? }))
 }
 
 /// Drains a stream and returns its first bytes.
-async fn read_start(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+async fn read_prefix(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let (mut prefix, mut buffer) = (Vec::new(), [0; 4096]);
     loop {
         let read = stream.read(&mut buffer).await?;
         if read == 0 {
             return Ok(prefix);
         }
-        let room = MAX_STDERR.saturating_sub(prefix.len()).min(read);
-        prefix.extend_from_slice(&buffer[..room]);
+        let len = MAX_STDERR.saturating_sub(prefix.len()).min(read);
+        prefix.extend_from_slice(&buffer[..len]);
     }
 }
 
 /// A one-line error message: CNI's `msg` and `details`, or else the raw output.
-fn message(stdout_bytes: &[u8], stderr_start: &[u8]) -> String {
+fn error_message(stdout_bytes: &[u8], stderr_prefix: &[u8]) -> String {
     let value: Option<Value> = serde_json::from_slice(stdout_bytes).ok();
     let text = |key: &str| value.as_ref().and_then(|value| value[key].as_str()).unwrap_or_default().trim().to_owned();
     let (message, details) = (text("msg"), text("details"));
     let full_text = match (message.is_empty(), details.is_empty()) {
         (false, false) => format!("{message}: {details}"),
         (false, true) => message,
-        _ if stderr_start.is_empty() => String::from_utf8_lossy(stdout_bytes).into_owned(),
-        _ => String::from_utf8_lossy(stderr_start).into_owned(),
+        _ if stderr_prefix.is_empty() => String::from_utf8_lossy(stdout_bytes).into_owned(),
+        _ => String::from_utf8_lossy(stderr_prefix).into_owned(),
     };
-    let line: String = full_text
-        .trim()
-        .chars()
-        .map(|letter| if letter.is_control() { ' ' } else { letter })
-        .take(MAX_MESSAGE)
-        .collect();
+    let line: String =
+        full_text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_MESSAGE).collect();
     if line.is_empty() { "it gave no reason".to_owned() } else { line }
 }
 
@@ -247,24 +248,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_of_a_failure_is_one_line() {
-        for (stdout_bytes, stderr_start, expected) in [
+    fn error_message_is_one_line() {
+        for (stdout_bytes, stderr_prefix, expected) in [
             (r#"{"code":11,"msg":"no address","details":"all\ntaken"}"#, "", "no address: all taken"),
             (r#"{"msg":"no address"}"#, "noise", "no address"),
             ("", "panic:\nx", "panic: x"),
             ("strange", "", "strange"),
             ("", "", "it gave no reason"),
         ] {
-            assert_eq!(message(stdout_bytes.as_bytes(), stderr_start.as_bytes()), expected);
+            assert_eq!(error_message(stdout_bytes.as_bytes(), stderr_prefix.as_bytes()), expected);
         }
     }
 
     #[tokio::test]
-    async fn a_program_that_hangs_or_never_stops_talking_is_killed() {
-        let run_shell = async |script: &str, limit| {
+    async fn kills_a_process_that_hangs_or_exceeds_the_output_limit() {
+        let run_shell = async |script: &str, timeout| {
             let mut command = Command::new("/bin/sh");
             command.args(["-c", script]);
-            run(command, Path::new("/bin/sh"), b"x", limit).await.err().map(|error| error.to_string())
+            run(command, Path::new("/bin/sh"), b"x", timeout).await.err().map(|error| error.to_string())
         };
         let slow = run_shell("sleep 1000 & sleep 1000", Duration::from_millis(50)).await.unwrap();
         assert!(slow.contains("took more than"), "{slow}");

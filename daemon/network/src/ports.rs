@@ -17,7 +17,7 @@ pub enum Protocol {
 
 /// A process that listens on a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct PortOwner {
     /// The socket's protocol.
     pub protocol: Protocol,
     /// The socket's local address.
@@ -25,10 +25,10 @@ pub struct Holder {
     /// The process ID and name, if `/proc` shows them.
     pub process: Option<(u32, String)>,
     /// The `NOMAD_ALLOC_ID` in its environment, or "".
-    pub allocation: String,
+    pub alloc_id: String,
 }
 
-impl std::fmt::Display for Holder {
+impl std::fmt::Display for PortOwner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.process {
             Some((pid, name)) => write!(f, "process {pid} ({name}) listens on {}", self.address)?,
@@ -37,7 +37,7 @@ impl std::fmt::Display for Holder {
         if self.protocol == Protocol::Udp {
             write!(f, " for UDP")?;
         }
-        if self.allocation.is_empty() { Ok(()) } else { write!(f, " (allocation {})", self.allocation) }
+        if self.alloc_id.is_empty() { Ok(()) } else { write!(f, " (allocation {})", self.alloc_id) }
     }
 }
 
@@ -57,7 +57,7 @@ impl Listeners {
             for name in tables {
                 // `thread-self`, because each test thread runs in its own network namespace.
                 let table = fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default();
-                let lines = table.lines().filter_map(|line| listening(*protocol, line));
+                let lines = table.lines().filter_map(|line| parse_listener(*protocol, line));
                 found.extend(lines.map(|(address, inode)| (*protocol, address, inode)));
             }
         }
@@ -65,34 +65,35 @@ impl Listeners {
     }
 
     /// Returns the process that would conflict with a listener on this address and port.
-    pub fn holder(&self, ip: IpAddr, port: u16) -> Option<Holder> {
+    pub fn find_owner(&self, ip: IpAddr, port: u16) -> Option<PortOwner> {
         let conflicts = |(_, address, _): &&(Protocol, SocketAddr, u64)| {
-            let other = address.ip();
+            let bound_ip = address.ip();
             // Assume that a wildcard IPv6 socket also accepts IPv4; `/proc` does not show `IPV6_V6ONLY`.
-            let is_wildcard = other.is_unspecified() && (other.is_ipv6() || ip.is_ipv4());
-            address.port() == port && (is_wildcard || other.to_canonical() == ip.to_canonical() || ip.is_unspecified())
+            let is_wildcard = bound_ip.is_unspecified() && (bound_ip.is_ipv6() || ip.is_ipv4());
+            address.port() == port
+                && (is_wildcard || bound_ip.to_canonical() == ip.to_canonical() || ip.is_unspecified())
         };
         let (protocol, address, inode) = self.0.iter().find(conflicts)?;
-        let pid = owner(*inode);
+        let pid = socket_owner_pid(*inode);
         let process = pid.map(|pid| {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
             (pid, name.trim().to_owned())
         });
-        let allocation = pid.map(allocation).unwrap_or_default();
-        Some(Holder { protocol: *protocol, address: *address, process, allocation })
+        let alloc_id = pid.map(alloc_id_of).unwrap_or_default();
+        Some(PortOwner { protocol: *protocol, address: *address, process, alloc_id })
     }
 
     /// The loopback addresses that have a listener on one of these ports.
-    pub fn on_loopback(&self, ports: &[u16]) -> Vec<IpAddr> {
+    pub fn loopback_addresses(&self, ports: &[u16]) -> Vec<IpAddr> {
         let addresses = self.0.iter().filter(|(_, address, _)| ports.contains(&address.port()));
         addresses.map(|(_, address, _)| address.ip().to_canonical()).filter(IpAddr::is_loopback).collect()
     }
 }
 
 /// Parses a line of `/proc/net/{tcp,udp}{,6}`. Returns the address and inode if the socket is listening.
-fn listening(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
-    let mut words = line.split_ascii_whitespace().skip(1);
-    let (local, _remote, state) = (words.next()?, words.next()?, words.next()?);
+fn parse_listener(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let (local, _remote, state) = (fields.next()?, fields.next()?, fields.next()?);
     // A connected UDP socket is a client's.
     let expected = match protocol {
         Protocol::Tcp => "0A",
@@ -104,7 +105,7 @@ fn listening(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
     let (ip, port) = local.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     // Each group of eight digits is a word in the byte order of the machine.
-    let word = |at: usize| u32::from_str_radix(ip.get(at * 8..at * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let word = |index: usize| u32::from_str_radix(ip.get(index * 8..index * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
     let ip = match ip.len() {
         8 => IpAddr::from(Ipv4Addr::from(word(0)?)),
         32 => {
@@ -113,18 +114,18 @@ fn listening(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
         }
         _ => return None,
     };
-    let inode = words.nth(5)?.parse().ok()?;
+    let inode = fields.nth(5)?.parse().ok()?;
     Some((SocketAddr::new(ip, port), inode))
 }
 
 /// Finds the process that owns a socket. The kernel has no such index, so this scans all processes.
-fn owner(inode: u64) -> Option<u32> {
-    let wanted = format!("socket:[{inode}]");
+fn socket_owner_pid(inode: u64) -> Option<u32> {
+    let link_target = format!("socket:[{inode}]");
     for entry in fs::read_dir("/proc").ok()?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else { continue };
         let mut links = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
-        if links.any(|link| link.as_os_str() == wanted.as_str()) {
+        if links.any(|link| link.as_os_str() == link_target.as_str()) {
             return Some(pid);
         }
     }
@@ -132,7 +133,7 @@ fn owner(inode: u64) -> Option<u32> {
 }
 
 /// The allocation that a process was started for.
-fn allocation(pid: u32) -> String {
+fn alloc_id_of(pid: u32) -> String {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let found = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"NOMAD_ALLOC_ID="));
     found.map(|id| String::from_utf8_lossy(id).into_owned()).unwrap_or_default()
@@ -143,15 +144,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_lines_are_read() {
+    fn parses_proc_net_lines() {
         let line =
             "   0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4711 1 x";
-        let tcp = |line: &str| listening(Protocol::Tcp, line);
+        let tcp = |line: &str| parse_listener(Protocol::Tcp, line);
         assert_eq!(tcp(line), Some(("127.0.0.1:8080".parse().unwrap(), 4711)));
         let connected = line.replace(" 0A ", " 01 ");
         assert_eq!(tcp(&connected), None);
         let bound = line.replace(" 0A ", " 07 ");
-        assert!(tcp(&bound).is_none() && listening(Protocol::Udp, &bound).is_some());
+        assert!(tcp(&bound).is_none() && parse_listener(Protocol::Udp, &bound).is_some());
         let ipv6 = line.replace("0100007F:1F90", "00000000000000000000000001000000:0050");
         assert_eq!(tcp(&ipv6), Some(("[::1]:80".parse().unwrap(), 4711)));
         assert_eq!(tcp("  sl  local_address rem_address   st"), None);
@@ -170,7 +171,7 @@ mod tests {
             ("[::ffff:10.0.0.1]:80", "10.0.0.1", true),
             ("10.0.0.1:81", "10.0.0.1", false),
         ] {
-            let found = table(listener).holder(ip.parse().unwrap(), 80).is_some();
+            let found = table(listener).find_owner(ip.parse().unwrap(), 80).is_some();
             assert_eq!(found, expected, "{listener} {ip}");
         }
     }
@@ -180,23 +181,23 @@ mod tests {
         let listeners = ["127.0.0.53:53", "10.0.0.1:53", "[::ffff:127.0.0.1]:53", "[::1]:53", "127.0.0.2:54"];
         let table = Listeners(listeners.map(|text| (Protocol::Udp, text.parse::<SocketAddr>().unwrap(), 0)).into());
         let found = ["127.0.0.53", "127.0.0.1", "::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        assert_eq!(table.on_loopback(&[53, 80]), found);
+        assert_eq!(table.loopback_addresses(&[53, 80]), found);
     }
 
     #[test]
-    fn the_process_that_listens_is_named() {
+    fn reports_the_listening_process() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let holder = Listeners::read(&[Protocol::Tcp]).holder(address.ip(), address.port()).unwrap();
-        assert_eq!(holder.process.as_ref().unwrap().0, std::process::id());
-        assert!(holder.to_string().contains(&format!("process {} (", std::process::id())), "{holder}");
-        let another = "127.0.0.99".parse().unwrap();
-        assert_eq!(Listeners::read(&[Protocol::Tcp]).holder(another, address.port()), None);
+        let owner = Listeners::read(&[Protocol::Tcp]).find_owner(address.ip(), address.port()).unwrap();
+        assert_eq!(owner.process.as_ref().unwrap().0, std::process::id());
+        assert!(owner.to_string().contains(&format!("process {} (", std::process::id())), "{owner}");
+        let other_ip = "127.0.0.99".parse().unwrap();
+        assert_eq!(Listeners::read(&[Protocol::Tcp]).find_owner(other_ip, address.port()), None);
         drop(socket);
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let listeners = Listeners::read(&[Protocol::Tcp, Protocol::Udp]);
-        let holder = listeners.holder(address.ip(), address.port()).unwrap().to_string();
-        assert!(holder.contains(&format!("listens on {address} for UDP")), "{holder}");
+        let owner = listeners.find_owner(address.ip(), address.port()).unwrap().to_string();
+        assert!(owner.contains(&format!("listens on {address} for UDP")), "{owner}");
     }
 }

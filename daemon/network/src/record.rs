@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::chain::RuntimeConf;
+use crate::cni_result::CniResult;
 use crate::configuration::Configuration;
-use crate::outcome::Outcome;
 
 /// The version that this release writes and the newest that it reads.
 const VERSION: u32 = 1;
@@ -55,10 +55,10 @@ impl Record {
     }
 
     /// Stores the result of the setup.
-    pub fn set_outcome(&mut self, outcome: Outcome) {
-        let Outcome { interface, address, address6, dns } = outcome;
+    pub fn set_result(&mut self, result: CniResult) {
+        let CniResult { interface, address, address6, dns_config } = result;
         (self.interface, self.address, self.address6) = (interface, address, address6);
-        self.dns = self.dns.take().or(dns);
+        self.dns = self.dns.take().or(dns_config);
     }
 
     /// Writes the record atomically into a network's directory.
@@ -88,7 +88,7 @@ mod tests {
         assert_eq!(Record::read(directory.path()).unwrap(), None);
         let runtime_conf = RuntimeConf { id: "x".to_owned(), namespace: "/n".into(), ..RuntimeConf::default() };
         let mut record = Record::new(Some(Configuration::bridge(&Bridge::default())), runtime_conf);
-        record.set_outcome(Outcome { address: "10.0.0.2".to_owned(), ..Outcome::default() });
+        record.set_result(CniResult { address: "10.0.0.2".to_owned(), ..CniResult::default() });
         record.write(directory.path()).unwrap();
         assert_eq!(Record::read(directory.path()).unwrap(), Some(record.clone()));
         record.version = VERSION + 1;
@@ -99,17 +99,17 @@ mod tests {
     }
 
     #[test]
-    fn what_the_first_release_wrote_is_read() {
-        let text = include_str!("../tests/kept/0.1.0/network.json");
+    fn reads_the_first_release_format() {
+        let text = include_str!("../tests/golden/0.1.0/network.json");
         let record: Record = serde_json::from_str(text).unwrap();
         assert!(record.complete);
         assert_eq!((record.address.as_str(), record.interface.as_str()), ("172.26.64.2", "eth0"));
         assert_eq!(record.runtime_conf.ports[0].host_port, 28_080);
         assert_eq!(record.configuration.unwrap().plugins.len(), 3);
         // No field is dropped.
-        let again: Record = serde_json::from_str(text).unwrap();
-        let (written, kept): (Value, Value) =
-            (serde_json::to_value(again).unwrap(), serde_json::from_str(text).unwrap());
-        assert_eq!(written, kept);
+        let reparsed: Record = serde_json::from_str(text).unwrap();
+        let (written, golden): (Value, Value) =
+            (serde_json::to_value(reparsed).unwrap(), serde_json::from_str(text).unwrap());
+        assert_eq!(written, golden);
     }
 }

@@ -19,7 +19,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::files::{self, OwnNamespace};
+use crate::files::{self, NetworkIsolation};
 use crate::plugin::PluginError;
 use crate::rules;
 
@@ -47,7 +47,7 @@ pub struct Config {
 #[derive(Clone, Debug)]
 pub struct BridgeTarget {
     /// The bridge's interface name.
-    pub device: String,
+    pub interface: String,
     /// The bridge's own address.
     pub gateway: Ipv4Addr,
     /// The port of the socket.
@@ -75,7 +75,7 @@ struct State {
 #[derive(Debug)]
 struct Table {
     process: Child,
-    _input: ChildStdin,
+    _stdin: ChildStdin,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -105,8 +105,8 @@ impl TaskResolver {
 
     /// The `resolv.conf` for a task on the host's network, or `None` if the redirect cannot be installed.
     pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
-        let (path, first) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
-        let text = files::with_first_server(&files::of_host(None, OwnNamespace::No), first);
+        let (path, first_server) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
+        let text = files::with_first_server(&files::resolv_conf_from_host(None, NetworkIsolation::Host), first_server);
         // Hold the lock to the end, so that tasks that start together write the file only once.
         let mut state = self.state.lock().await;
         if !self.install(&mut state, &text, None).await {
@@ -126,9 +126,9 @@ impl TaskResolver {
     /// instead.
     pub(crate) async fn redirect_bridge(&self, resolv_conf: &str) -> Option<String> {
         self.config.bridge.as_ref()?;
-        let first = files::ipv4_servers(resolv_conf).first().copied().unwrap_or(PLACEHOLDER_SERVER);
-        let text = files::with_first_server(resolv_conf, first);
-        self.install(&mut *self.state.lock().await, &text, Some(first)).await.then_some(text)
+        let first_server = files::ipv4_servers(resolv_conf).first().copied().unwrap_or(PLACEHOLDER_SERVER);
+        let text = files::with_first_server(resolv_conf, first_server);
+        self.install(&mut *self.state.lock().await, &text, Some(first_server)).await.then_some(text)
     }
 
     /// Removes the redirect permanently.
@@ -139,7 +139,7 @@ impl TaskResolver {
             drop(table.process.kill().await);
         }
         if let (true, Some(bridge)) = (state.firewall_opened, &self.config.bridge)
-            && let Err(error) = rules::revoke_redirected_dns(&bridge.device).await
+            && let Err(error) = rules::revoke_redirected_dns(&bridge.interface).await
         {
             tracing::warn!(%error, "cannot remove the firewall rule for DNS queries from the bridge");
         }
@@ -148,13 +148,13 @@ impl TaskResolver {
     /// Makes sure that the table exists and covers the servers of a `resolv.conf`. Returns whether it does.
     async fn install(&self, state: &mut State, resolv_conf: &str, first_on_bridge: Option<Ipv4Addr>) -> bool {
         let mut servers = state.servers.clone();
-        servers.listed.extend(files::ipv4_servers(resolv_conf));
+        servers.all.extend(files::ipv4_servers(resolv_conf));
         servers.first_on_bridge.extend(first_on_bridge);
-        if state.stopped || state.failed_at.is_some_and(|at| at.elapsed() < RETRY_INTERVAL) {
+        if state.stopped || state.failed_at.is_some_and(|failed_at| failed_at.elapsed() < RETRY_INTERVAL) {
             return false;
         }
         if let (true, Some(bridge)) = (first_on_bridge.is_some() && !state.firewall_opened, &self.config.bridge) {
-            match rules::allow_redirected_dns(&bridge.device).await {
+            match rules::allow_redirected_dns(&bridge.interface).await {
                 Ok(()) => state.firewall_opened = true,
                 Err(error) => tracing::warn!(%error, "the host's firewall may drop DNS queries from the bridge"),
             }
@@ -186,28 +186,28 @@ impl TaskResolver {
 
 impl Table {
     async fn create(script: &str) -> Result<Self, InstallError> {
-        let mut command = Command::new(rules::find("nft")?);
+        let mut command = Command::new(rules::find_tool("nft")?);
         // In interactive mode nft would write a history file into its home directory.
         command.arg("--interactive").env_clear().env("HOME", "/nonexistent").kill_on_drop(true).process_group(0);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (Some(mut input), Some(output), Some(errors)) =
+        let (Some(mut stdin), Some(stdout), Some(stderr)) =
             (process.stdin.take(), process.stdout.take(), process.stderr.take())
         else {
             return Err(io::Error::other("its pipes are missing").into());
         };
-        input.write_all(script.as_bytes()).await?;
-        let (mut lines, mut message) = (BufReader::new(output).lines(), String::new());
-        let mut errors = BufReader::new(errors.take(512));
+        stdin.write_all(script.as_bytes()).await?;
+        let (mut lines, mut message) = (BufReader::new(stdout).lines(), String::new());
+        let mut stderr = BufReader::new(stderr.take(512));
         loop {
             tokio::select! {
                 biased;
-                read = errors.read_line(&mut message) => {
+                read = stderr.read_line(&mut message) => {
                     read?;
                     return Err(InstallError::Rejected(message.trim().to_owned()));
                 }
                 line = lines.next_line() => match line? {
                     // The script ends by listing the table, and this is the listing's last line.
-                    Some(line) if line == "}" => return Ok(Self { process, _input: input }),
+                    Some(line) if line == "}" => return Ok(Self { process, _stdin: stdin }),
                     Some(line) if line.starts_with("Error") => return Err(InstallError::Rejected(line)),
                     Some(_) => {}
                     None => return Err(InstallError::Rejected("it exited".to_owned())),

@@ -14,7 +14,7 @@ use crate::plugin::{self, PluginError};
 /// The timeout of iptables, which may wait for its lock.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The directories searched for firewall tools.
-const DIRECTORIES: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/local/sbin", "/usr/bin"];
+const TOOL_DIRECTORIES: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/local/sbin", "/usr/bin"];
 
 /// An iptables table and chain.
 type TableChain = [&'static str; 2];
@@ -30,7 +30,7 @@ pub async fn allow_bridge_traffic(bridge: &Bridge) -> Result<(), PluginError> {
     let subnets = [("iptables", Some(&bridge.subnet)), ("ip6tables", bridge.subnet6.as_ref())];
     for (name, subnet) in subnets {
         let Some(subnet) = subnet else { continue };
-        let program = find(name)?;
+        let program = find_tool(name)?;
         let rule = ["-o", bridge.name.as_str(), "-d", subnet.as_str(), "-j", "ACCEPT"];
         if run_iptables(&program, "-C", ADMIN_FILTER, &rule).await? {
             continue;
@@ -38,8 +38,8 @@ pub async fn allow_bridge_traffic(bridge: &Bridge) -> Result<(), PluginError> {
         // The chain may already exist.
         run_iptables(&program, "-N", ADMIN_FILTER, &[]).await?;
         if !run_iptables(&program, "-A", ADMIN_FILTER, &rule).await? {
-            let message = format!("cannot add a rule to the chain {ADMIN_CHAIN}");
-            return Err(PluginError::Failed { name: name.to_owned(), message });
+            let reason = format!("cannot add a rule to the chain {ADMIN_CHAIN}");
+            return Err(PluginError::Failed { name: name.to_owned(), reason });
         }
     }
     Ok(())
@@ -48,39 +48,39 @@ pub async fn allow_bridge_traffic(bridge: &Bridge) -> Result<(), PluginError> {
 /// Drops traffic from the bridge to the host's loopback addresses. The kernel would accept it, because the `portmap`
 /// plugin enables `route_localnet` to map ports on those addresses. Idempotent.
 pub async fn block_loopback_access(bridge: &Bridge) -> Result<(), PluginError> {
-    let program = find("iptables")?;
+    let program = find_tool("iptables")?;
     let rule = ["-i", bridge.name.as_str(), "-d", "127.0.0.0/8", "-j", "DROP"];
     if run_iptables(&program, "-C", MANGLE_PREROUTING, &rule).await?
         || run_iptables(&program, "-I", MANGLE_PREROUTING, &rule).await?
     {
         return Ok(());
     }
-    let message = "cannot add a rule to the chain PREROUTING of the table mangle".to_owned();
-    Err(PluginError::Failed { name: "iptables".to_owned(), message })
+    let reason = "cannot add a rule to the chain PREROUTING of the table mangle".to_owned();
+    Err(PluginError::Failed { name: "iptables".to_owned(), reason })
 }
 
 /// Lets the DNS queries that are redirected to the agent pass a firewall that drops input by default.
-pub(crate) async fn allow_redirected_dns(device: &str) -> Result<(), PluginError> {
-    let (program, rule) = (find("iptables")?, redirected_dns(device));
+pub(crate) async fn allow_redirected_dns(interface: &str) -> Result<(), PluginError> {
+    let (program, rule) = (find_tool("iptables")?, redirected_dns_rule(interface));
     if run_iptables(&program, "-C", INPUT, &rule).await? || run_iptables(&program, "-I", INPUT, &rule).await? {
         return Ok(());
     }
-    let message = "cannot add a rule to the chain INPUT".to_owned();
-    Err(PluginError::Failed { name: "iptables".to_owned(), message })
+    let reason = "cannot add a rule to the chain INPUT".to_owned();
+    Err(PluginError::Failed { name: "iptables".to_owned(), reason })
 }
 
 /// Undoes [`allow_redirected_dns`].
-pub(crate) async fn revoke_redirected_dns(device: &str) -> Result<(), PluginError> {
-    run_iptables(&find("iptables")?, "-D", INPUT, &redirected_dns(device)).await.map(drop)
+pub(crate) async fn revoke_redirected_dns(interface: &str) -> Result<(), PluginError> {
+    run_iptables(&find_tool("iptables")?, "-D", INPUT, &redirected_dns_rule(interface)).await.map(drop)
 }
 
-fn redirected_dns(device: &str) -> [&str; 10] {
-    ["-i", device, "-m", "conntrack", "--ctstate", "DNAT", "--ctorigdstport", "53", "-j", "ACCEPT"]
+fn redirected_dns_rule(interface: &str) -> [&str; 10] {
+    ["-i", interface, "-m", "conntrack", "--ctstate", "DNAT", "--ctorigdstport", "53", "-j", "ACCEPT"]
 }
 
 /// Finds a firewall binary such as `iptables` or `nft`.
-pub fn find(name: &str) -> Result<PathBuf, PluginError> {
-    let directories = DIRECTORIES.map(PathBuf::from);
+pub fn find_tool(name: &str) -> Result<PathBuf, PluginError> {
+    let directories = TOOL_DIRECTORIES.map(PathBuf::from);
     plugin::find(&directories, name)
 }
 

@@ -18,7 +18,7 @@ use tokio::process::Command;
 use crate::wire::{MAX_MESSAGE_BYTES, Recoverability};
 
 /// The agent's environment variables that the helper always inherits.
-const INHERITED: [&str; 4] = ["PATH", "HOME", "SSL_CERT_FILE", "SSL_CERT_DIR"];
+const INHERITED_ENV_VARS: [&str; 4] = ["PATH", "HOME", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
 /// The client's `artifact` block. Zero disables a limit or timeout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,24 +162,24 @@ pub async fn fetch(
     progress: impl FnMut(ArtifactProgress),
 ) -> Result<(), ArtifactError> {
     match crate::locate::find() {
-        Ok(helper) => fetch_with(&helper, artifact, config, progress).await,
-        Err(tried) => Err(ArtifactError {
+        Ok(helper) => fetch_with_helper(&helper, artifact, config, progress).await,
+        Err(searched) => Err(ArtifactError {
             artifact: artifact.display_source(),
-            reason: nomadd_runtime::program::missing("nomadd-image", &tried),
+            reason: nomadd_runtime::helper_binary::not_found_message("nomadd-image", &searched),
             recoverable: true,
         }),
     }
 }
 
 /// Like [`fetch`], with an explicit helper path.
-pub async fn fetch_with(
+pub async fn fetch_with_helper(
     helper: &Path,
     artifact: &Artifact,
     config: &ArtifactConfig,
     progress: impl FnMut(ArtifactProgress),
 ) -> Result<(), ArtifactError> {
     let request = ArtifactRequest { artifact: artifact.clone(), config: config.clone() };
-    let (reason, recoverability) = match run(helper, &request, progress).await {
+    let (reason, recoverability) = match run_helper(helper, &request, progress).await {
         Ok(None) => return Ok(()),
         Ok(Some(failure)) => failure,
         Err(error) => (
@@ -195,7 +195,7 @@ pub async fn fetch_with(
 }
 
 /// Returns the failure that the helper reports, if any.
-async fn run(
+async fn run_helper(
     helper: &Path,
     request: &ArtifactRequest,
     mut progress: impl FnMut(ArtifactProgress),
@@ -208,7 +208,8 @@ async fn run(
             Recoverability::Unrecoverable,
         )));
     }
-    let names = INHERITED.into_iter().chain(request.config.set_environment_variables.iter().map(String::as_str));
+    let names =
+        INHERITED_ENV_VARS.into_iter().chain(request.config.set_environment_variables.iter().map(String::as_str));
     let mut child = Command::from(crate::locate::command(helper))
         .arg("artifact")
         .env_clear()

@@ -46,7 +46,7 @@ pub struct ImageConfig {
     #[serde(deserialize_with = "or_default")]
     pub working_dir: String,
     /// The paths declared as volumes.
-    #[serde(deserialize_with = "names")]
+    #[serde(deserialize_with = "object_keys")]
     pub volumes: BTreeSet<String>,
     /// The image's labels.
     #[serde(deserialize_with = "or_default")]
@@ -87,11 +87,11 @@ struct ConfigFile {
     #[serde(default)]
     config: Option<ImageConfig>,
     #[serde(default)]
-    rootfs: Option<RootFiles>,
+    rootfs: Option<RootfsConfig>,
 }
 
 #[derive(Debug, Deserialize)]
-struct RootFiles {
+struct RootfsConfig {
     #[serde(default)]
     diff_ids: Vec<Digest>,
 }
@@ -139,43 +139,45 @@ pub struct Manifest {
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// The document cannot be parsed.
-    #[error("its {what} cannot be read: {reason}")]
+    #[error("its {document} cannot be read: {reason}")]
     Malformed {
         /// The kind of document: manifest or configuration.
-        what: &'static str,
+        document: &'static str,
         /// The parse error.
         reason: String,
     },
     /// The image is for another platform.
-    #[error("it is built for {has}, but this host needs {needs}; build or choose an image for {needs}")]
-    OtherPlatform {
+    #[error("it is built for {available}, but this host needs {required}; build or choose an image for {required}")]
+    PlatformMismatch {
         /// The available platforms.
-        has: String,
+        available: String,
         /// The required platform.
-        needs: Platform,
+        required: Platform,
     },
     /// It has too many layers.
-    #[error("it has {has} layers; the limit is {max}")]
+    #[error("it has {count} layers; the limit is {max}")]
     TooManyLayers {
         /// The number of layers.
-        has: usize,
+        count: usize,
         /// The limit.
         max: usize,
     },
     /// A layer has an unsupported media type.
-    #[error("its layer {digest} has the unsupported media type {kind:?}; tar, tar+gzip and tar+zstd are supported")]
-    LayerKind {
+    #[error(
+        "its layer {digest} has the unsupported media type {media_type:?}; tar, tar+gzip and tar+zstd are supported"
+    )]
+    UnsupportedMediaType {
         /// The layer's digest.
         digest: Digest,
         /// Its media type.
-        kind: String,
+        media_type: String,
     },
 }
 
 impl Manifest {
     /// Parses a manifest or an index.
-    pub fn read(bytes: &[u8]) -> Result<Self, ImageError> {
-        let malformed = |reason: String| ImageError::Malformed { what: "manifest", reason };
+    pub fn parse(bytes: &[u8]) -> Result<Self, ImageError> {
+        let malformed = |reason: String| ImageError::Malformed { document: "manifest", reason };
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
         if manifest.schema_version != 2 {
             let reason = format!("it has schema version {}, but only version 2 is supported", manifest.schema_version);
@@ -188,7 +190,7 @@ impl Manifest {
     }
 
     /// Selects the index entry for a platform.
-    pub fn choose(&self, platform: &Platform) -> Result<&Descriptor, ImageError> {
+    pub fn select_platform(&self, platform: &Platform) -> Result<&Descriptor, ImageError> {
         let matches_platform = |entry: &&Descriptor| {
             entry
                 .platform
@@ -199,7 +201,7 @@ impl Manifest {
             .manifests
             .iter()
             .filter(matches_platform)
-            .min_by_key(|entry| entry.platform.as_ref().map(Platform::level))
+            .min_by_key(|entry| entry.platform.as_ref().map(Platform::variant_rank))
         {
             return Ok(entry);
         }
@@ -209,31 +211,31 @@ impl Manifest {
         {
             return Ok(only);
         }
-        let mut has: Vec<String> = self
+        let mut available: Vec<String> = self
             .manifests
             .iter()
             .take(20)
             .filter_map(|entry| entry.platform.as_ref())
             .map(Platform::to_string)
             .collect();
-        has.dedup();
-        let has = if has.is_empty() { "an unspecified platform".to_owned() } else { has.join(", ") };
-        Err(ImageError::OtherPlatform { has, needs: platform.clone() })
+        available.dedup();
+        let available = if available.is_empty() { "an unspecified platform".to_owned() } else { available.join(", ") };
+        Err(ImageError::PlatformMismatch { available, required: platform.clone() })
     }
 
     /// Checks that the layers can be unpacked.
     pub fn check_layers(&self, max: usize) -> Result<(), ImageError> {
         if self.layers.len() > max {
-            return Err(ImageError::TooManyLayers { has: self.layers.len(), max });
+            return Err(ImageError::TooManyLayers { count: self.layers.len(), max });
         }
         for Descriptor { media_type, digest, .. } in &self.layers {
-            let known = media_type.ends_with(".tar")
+            let is_supported = media_type.ends_with(".tar")
                 || media_type.ends_with("tar+gzip")
                 || media_type.ends_with("tar.gzip")
                 || media_type.ends_with("tar+zstd");
-            if !known {
+            if !is_supported {
                 let kind = media_type.chars().take(100).collect();
-                return Err(ImageError::LayerKind { digest: *digest, kind });
+                return Err(ImageError::UnsupportedMediaType { digest: *digest, media_type: kind });
             }
         }
         Ok(())
@@ -241,16 +243,16 @@ impl Manifest {
 }
 
 /// Parses an image config into the container defaults and the digests of the uncompressed layers.
-pub fn read_config(bytes: &[u8], platform: &Platform) -> Result<(ImageConfig, Vec<Digest>), ImageError> {
+pub fn parse_config(bytes: &[u8], platform: &Platform) -> Result<(ImageConfig, Vec<Digest>), ImageError> {
     let malformed =
-        |error: serde_json::Error| ImageError::Malformed { what: "configuration", reason: error.to_string() };
+        |error: serde_json::Error| ImageError::Malformed { document: "configuration", reason: error.to_string() };
     let ConfigFile { architecture, os, config, rootfs } = serde_json::from_slice(bytes).map_err(malformed)?;
-    let fits = |actual: &str, required: &str| actual.is_empty() || actual == required;
-    if !fits(&architecture, &platform.architecture) || !fits(&os, &platform.os) {
-        let has = format!("{os}/{architecture}").chars().take(60).collect();
-        return Err(ImageError::OtherPlatform { has, needs: platform.clone() });
+    let is_compatible = |actual: &str, required: &str| actual.is_empty() || actual == required;
+    if !is_compatible(&architecture, &platform.architecture) || !is_compatible(&os, &platform.os) {
+        let available = format!("{os}/{architecture}").chars().take(60).collect();
+        return Err(ImageError::PlatformMismatch { available, required: platform.clone() });
     }
-    Ok((config.unwrap_or_default(), rootfs.map(|files| files.diff_ids).unwrap_or_default()))
+    Ok((config.unwrap_or_default(), rootfs.map(|root| root.diff_ids).unwrap_or_default()))
 }
 
 /// Deserializes `null` as the default value, because Go encodes empty values that way.
@@ -261,7 +263,7 @@ pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de
 }
 
 /// Deserializes the keys of an object and ignores its values, which carry no meaning.
-fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<String>, D::Error> {
+fn object_keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<String>, D::Error> {
     let object: BTreeMap<String, IgnoredAny> = or_default(deserializer)?;
     Ok(object.into_keys().collect())
 }
@@ -276,47 +278,47 @@ mod tests {
 
     fn index(platforms: &[&str]) -> Manifest {
         let entry = |platform: &&str| {
-            let digest = Digest::of(platform.as_bytes());
+            let digest = Digest::compute(platform.as_bytes());
             let (os, architecture) = platform.split_once('/').unwrap();
             serde_json::json!({"mediaType": "m", "digest": digest, "size": 1,
                 "platform": {"os": os, "architecture": architecture, "variant": "v8"}})
         };
         let entries: Vec<_> = platforms.iter().map(entry).collect();
-        Manifest::read(serde_json::json!({"schemaVersion": 2, "manifests": entries}).to_string().as_bytes()).unwrap()
+        Manifest::parse(serde_json::json!({"schemaVersion": 2, "manifests": entries}).to_string().as_bytes()).unwrap()
     }
 
     #[test]
-    fn the_variant_for_this_host_is_chosen_and_others_are_named() {
+    fn selects_the_host_platform_or_lists_the_available_ones() {
         let two_platforms = index(&["linux/arm64", "linux/amd64"]);
-        assert_eq!(two_platforms.choose(&amd64()).unwrap().digest, Digest::of(b"linux/amd64"));
-        let error = index(&["windows/amd64", "linux/arm64"]).choose(&amd64()).unwrap_err().to_string();
+        assert_eq!(two_platforms.select_platform(&amd64()).unwrap().digest, Digest::compute(b"linux/amd64"));
+        let error = index(&["windows/amd64", "linux/arm64"]).select_platform(&amd64()).unwrap_err().to_string();
         let expected = "it is built for windows/amd64, linux/arm64, but this host needs linux/amd64; build or choose an image for linux/amd64";
         assert_eq!(error, expected);
     }
 
     #[test]
-    fn a_configuration_with_nulls_is_read_and_one_for_another_host_is_rejected() {
+    fn config_accepts_nulls_and_rejects_other_platforms() {
         let text = r#"{"architecture":"amd64","os":"linux","config":{"Env":["A=b"],"Cmd":null,"Entrypoint":["/x"],
             "Labels":null,"Volumes":{"/data":{},"/odd":[{"":0}]},"ExposedPorts":7},
             "rootfs":{"type":"layers","diff_ids":[]}}"#;
-        let (config, layers) = read_config(text.as_bytes(), &amd64()).unwrap();
+        let (config, layers) = parse_config(text.as_bytes(), &amd64()).unwrap();
         assert_eq!((config.env.as_slice(), config.cmd.len(), layers.len()), (&["A=b".to_owned()][..], 0, 0));
         assert_eq!(config.volumes.iter().collect::<Vec<_>>(), ["/data", "/odd"]);
-        let error = read_config(br#"{"architecture":"arm64","os":"linux"}"#, &amd64()).unwrap_err();
+        let error = parse_config(br#"{"architecture":"arm64","os":"linux"}"#, &amd64()).unwrap_err();
         assert!(error.to_string().starts_with("it is built for linux/arm64"), "{error}");
     }
 
     #[test]
-    fn manifests_that_cannot_be_used_are_rejected() {
+    fn rejects_unusable_manifests() {
         for (text, reason) in [
             ("{", "cannot be read"),
             (r#"{"schemaVersion":1}"#, "schema version 1"),
             (r#"{"schemaVersion":2}"#, "names neither"),
         ] {
-            let error = Manifest::read(text.as_bytes()).unwrap_err().to_string();
+            let error = Manifest::parse(text.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
-        let digest = Digest::of(b"x");
+        let digest = Digest::compute(b"x");
         let with_layer_type = |kind: &str| Manifest {
             schema_version: 2,
             media_type: None,
@@ -326,7 +328,10 @@ mod tests {
         };
         assert!(with_layer_type("application/vnd.oci.image.layer.v1.tar+zstd").check_layers(1).is_ok());
         assert!(with_layer_type("application/vnd.docker.image.rootfs.diff.tar.gzip").check_layers(1).is_ok());
-        assert!(matches!(with_layer_type("application/wasm").check_layers(1), Err(ImageError::LayerKind { .. })));
+        assert!(matches!(
+            with_layer_type("application/wasm").check_layers(1),
+            Err(ImageError::UnsupportedMediaType { .. })
+        ));
         assert!(matches!(with_layer_type("x.tar").check_layers(0), Err(ImageError::TooManyLayers { .. })));
     }
 }

@@ -8,7 +8,7 @@ pub mod artifact;
 pub mod image;
 pub mod locate;
 pub mod puller;
-pub mod root;
+pub mod rootfs;
 pub mod store;
 pub mod wire;
 
@@ -17,6 +17,6 @@ pub use image::{Image, ImageConfig};
 pub use nomadd_taskconfig::{digest, reference};
 pub use puller::{PullError, Puller};
 pub use reference::{Reference, ReferenceError};
-pub use root::{Root, RootError};
+pub use rootfs::{Rootfs, RootfsError};
 pub use store::{Store, StoreError};
 pub use wire::{Credentials, Limits, Platform, Progress, Secret};

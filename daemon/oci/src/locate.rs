@@ -19,7 +19,7 @@ pub fn declare_built_in() {
 pub fn find() -> Result<PathBuf, Vec<PathBuf>> {
     let configured = env::var_os("NOMADD_IMAGE").map(PathBuf::from);
     let may_fall_back = configured.is_none() && IS_BUILT_IN.load(Ordering::Relaxed);
-    nomadd_runtime::program::find(NAME, configured)
+    nomadd_runtime::helper_binary::find(NAME, configured)
         .or_else(|searched| may_fall_back.then(|| "/proc/self/exe".into()).ok_or(searched))
 }
 

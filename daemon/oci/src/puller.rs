@@ -40,11 +40,11 @@ pub struct Puller {
 }
 
 /// Held while an image is pulled. Stores the outcome of the last pull.
-type ImageLock = tokio::sync::Mutex<Option<Outcome>>;
+type ImageLock = tokio::sync::Mutex<Option<PullOutcome>>;
 
 /// The result of a pull, shared with tasks that requested the image before the pull started.
 #[derive(Debug)]
-struct Outcome {
+struct PullOutcome {
     started_at: u64,
     request: Request,
     max_duration: Duration,
@@ -75,12 +75,12 @@ pub enum PullError {
         source: Arc<std::io::Error>,
     },
     /// The helper exited without a response.
-    #[error("the image helper exited without a result ({status}){stderr_text}")]
+    #[error("the image helper exited without a result ({status}){stderr}")]
     NoResponse {
         /// The exit status.
         status: String,
         /// The helper's standard error.
-        stderr_text: String,
+        stderr: String,
     },
 }
 
@@ -134,7 +134,7 @@ impl Puller {
         let requested_at = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (Request::Pull { reference, platform, .. } | Request::Load { reference, platform, .. }) = request;
         let image_lock = self.image_lock(reference);
-        let mut last = image_lock.lock().await;
+        let mut last_outcome = image_lock.lock().await;
         if !force_pull
             && let Ok(reference) = Reference::parse(reference)
             && let Some(manifest) = self.find(&reference, platform).await
@@ -142,24 +142,30 @@ impl Puller {
             return Ok(manifest);
         }
         // A pull that started after this request is recent enough to share, unless it used different credentials.
-        let is_same = |last: &&Outcome| {
-            last.started_at > requested_at && last.request == *request && last.max_duration == max_duration
+        let is_reusable = |last_outcome: &&PullOutcome| {
+            last_outcome.started_at > requested_at
+                && last_outcome.request == *request
+                && last_outcome.max_duration == max_duration
         };
-        if let Some(same) = last.as_ref().filter(is_same) {
-            return same.result.clone();
+        if let Some(outcome) = last_outcome.as_ref().filter(is_reusable) {
+            return outcome.result.clone();
         }
         let (started_at, result) = {
             // The semaphore is never closed. The timeout starts once the slot is acquired.
             let _slot = self.slots.acquire().await.ok();
             let started_at = self.sequence.fetch_add(1, Ordering::Relaxed);
-            let pull = self.run(request, archive, progress);
+            let pull = self.run_helper(request, archive, progress);
             (started_at, timeout(max_duration, pull).await.unwrap_or(Err(PullError::TimedOut(max_duration))))
         };
         // Different tasks' archives may contain different images under the same name.
         let is_shared = matches!(request, Request::Pull { .. });
-        *last =
-            is_shared.then(|| Outcome { started_at, request: request.clone(), max_duration, result: result.clone() });
-        drop(last);
+        *last_outcome = is_shared.then(|| PullOutcome {
+            started_at,
+            request: request.clone(),
+            max_duration,
+            result: result.clone(),
+        });
+        drop(last_outcome);
         if result.is_err() {
             let store = self.store.clone();
             // This only frees space early. The next garbage collection removes any leftovers.
@@ -180,14 +186,15 @@ impl Puller {
         image_lock
     }
 
-    async fn run(
+    async fn run_helper(
         &self,
         request: &Request,
         archive: Option<File>,
         mut progress: impl FnMut(Progress),
     ) -> Result<Digest, PullError> {
-        let fail = |source: std::io::Error| PullError::Helper { helper: self.helper.clone(), source: Arc::new(source) };
-        let text = serde_json::to_string(request).map_err(|error| fail(error.into()))?;
+        let helper_error =
+            |source: std::io::Error| PullError::Helper { helper: self.helper.clone(), source: Arc::new(source) };
+        let text = serde_json::to_string(request).map_err(|error| helper_error(error.into()))?;
         let mut command = Command::from(crate::locate::command(&self.helper));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         match archive {
@@ -195,22 +202,25 @@ impl Puller {
             Some(archive) => command.arg("load").arg(&text).stdin(archive),
             None => command.arg("pull").stdin(Stdio::piped()),
         };
-        let mut child = KillOnDrop(Some(command.spawn().map_err(fail)?));
-        let Some(process) = &mut child.0 else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
+        let mut child = KillOnDrop(Some(command.spawn().map_err(helper_error)?));
+        let Some(process) = &mut child.0 else { return Err(helper_error(std::io::ErrorKind::BrokenPipe.into())) };
         // Closing this pipe cancels the pull.
         let mut request_pipe = process.stdin.take();
-        let Some(stdout) = process.stdout.take() else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
+        let Some(stdout) = process.stdout.take() else {
+            return Err(helper_error(std::io::ErrorKind::BrokenPipe.into()));
+        };
         if let Some(stdin) = &mut request_pipe {
-            stdin.write_all(format!("{text}\n").as_bytes()).await.map_err(fail)?;
+            stdin.write_all(format!("{text}\n").as_bytes()).await.map_err(helper_error)?;
         }
         let mut lines = BufReader::new(stdout);
         loop {
             let mut line = Vec::new();
-            let read = (&mut lines).take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).await.map_err(fail)?;
+            let read =
+                (&mut lines).take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).await.map_err(helper_error)?;
             if read == 0 {
                 return Err(match child.0.take() {
                     Some(child) => unexpected_exit(child).await,
-                    None => fail(std::io::ErrorKind::BrokenPipe.into()),
+                    None => helper_error(std::io::ErrorKind::BrokenPipe.into()),
                 });
             }
             match serde_json::from_slice(&line) {
@@ -223,7 +233,7 @@ impl Puller {
                 Ok(Event::Failed { reason, recoverability }) => {
                     return Err(PullError::Failed { reason, recoverability });
                 }
-                Err(error) => return Err(fail(error.into())),
+                Err(error) => return Err(helper_error(error.into())),
             }
         }
     }
@@ -255,7 +265,7 @@ async fn unexpected_exit(mut child: Child) -> PullError {
         return PullError::Failed { reason, recoverability: Recoverability::Unrecoverable };
     }
     let stderr_text = stderr_text.trim().lines().last().map(|line| format!(": {line}")).unwrap_or_default();
-    PullError::NoResponse { status, stderr_text }
+    PullError::NoResponse { status, stderr: stderr_text }
 }
 
 #[cfg(test)]
@@ -265,8 +275,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pull_timeout_excludes_time_in_the_queue() {
-        let puller = Puller::new("/no/helper".into(), Store::at("/no/store"));
-        let _others = puller.slots.acquire_many(MAX_CONCURRENT_PULLS as u32).await.unwrap();
+        let puller = Puller::new("/no/helper".into(), Store::from_existing("/no/store"));
+        let _all_slots = puller.slots.acquire_many(MAX_CONCURRENT_PULLS as u32).await.unwrap();
         let (store, reference, platform) = (PathBuf::new(), String::new(), Platform::host());
         let request = Request::Load { store, reference, platform, limits: Limits::default() };
         let max_duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@
 //! Everything is written to a temporary path and renamed. A layer is valid only with its `about.json`. Layers from an
 //! earlier boot that are not marked as synced may be torn by a power failure and are removed when the store is opened.
 
-mod collect;
 mod files;
+mod gc;
 mod lease;
 
 use std::fs::{self, File};
@@ -25,8 +25,8 @@ use crate::image::{self, Image, ImageError, Manifest};
 use crate::reference::Reference;
 use crate::wire::Platform;
 
-pub use collect::{Collected, Policy};
 pub use files::remove_tree;
+pub use gc::{GcPolicy, GcStats};
 pub use lease::PullLease;
 
 /// The directories from which the store removes unknown entries.
@@ -36,17 +36,17 @@ const MANAGED_DIRECTORIES: [&str; 6] = ["layers", "blobs", "names", "locks", "tm
 #[derive(Debug, Clone)]
 pub struct Store {
     root: PathBuf,
-    boot: String,
+    boot_id: String,
 }
 
 /// A failed store operation.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A file system operation failed.
-    #[error("cannot {what} {}", path.display())]
-    System {
+    #[error("cannot {operation} {}", path.display())]
+    Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The affected path.
         path: PathBuf,
         /// The underlying error.
@@ -59,13 +59,13 @@ pub enum StoreError {
          client.alloc_dir",
         .0.display()
     )]
-    Foreign(PathBuf),
+    ForeignFiles(PathBuf),
 }
 
 /// A lock that protects the store, an image, a layer or a volume from removal until it is dropped.
 #[derive(Debug)]
 pub struct StoreLock {
-    lock: File,
+    file: File,
 }
 
 /// The metadata stored with a layer.
@@ -76,12 +76,13 @@ pub struct LayerMetadata {
     /// The number of files, directories and links.
     pub entries: u64,
     /// The host's boot ID when the layer was written.
-    pub boot: String,
+    #[serde(rename = "boot")]
+    pub boot_id: String,
 }
 
 /// The stored mapping from an image name to its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Name {
+pub struct NameRecord {
     /// The full image reference.
     pub name: String,
     /// The manifest that the name refers to.
@@ -89,19 +90,20 @@ pub struct Name {
     /// The digest that the registry resolves the name to: the manifest or a multi-platform index. `None` for archives
     /// and for names written by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remote: Option<Digest>,
+    #[serde(rename = "remote")]
+    pub remote_digest: Option<Digest>,
 }
 
 impl StoreLock {
     /// Downgrades to a shared lock, which admits other users but no removal.
-    fn share(&self) -> io::Result<()> {
-        Ok(rustix::fs::flock(&self.lock, FlockOperation::LockShared)?)
+    fn downgrade(&self) -> io::Result<()> {
+        Ok(rustix::fs::flock(&self.file, FlockOperation::LockShared)?)
     }
 }
 
-pub(crate) fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {
+pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {
     let path = path.to_owned();
-    move |source| StoreError::System { what, path, source }
+    move |source| StoreError::Io { operation, path, source }
 }
 
 /// Returns the lock file name for a layer or manifest digest.
@@ -110,8 +112,8 @@ fn lock_name(digest: &Digest) -> String {
 }
 
 /// Records an image's last use as the modification time of its name file.
-fn touch(name: &Path) {
-    let touched = File::options().write(true).open(name).and_then(|file| file.set_modified(SystemTime::now()));
+fn touch(name_path: &Path) {
+    let touched = File::options().write(true).open(name_path).and_then(|file| file.set_modified(SystemTime::now()));
     if let Err(error) = touched {
         tracing::debug!(%error, "cannot update an image's last-used time");
     }
@@ -121,21 +123,21 @@ impl Store {
     /// Opens or creates a store. Data left incomplete by a power failure or a killed helper is moved to the trash and
     /// deleted on a background thread, which may take minutes.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, StoreError> {
-        let store = Self::at(root);
+        let store = Self::from_existing(root);
         if let Some(path) = store.foreign_directory() {
-            return Err(StoreError::Foreign(path));
+            return Err(StoreError::ForeignFiles(path));
         }
         for name in ["", "volumes"].into_iter().chain(MANAGED_DIRECTORIES) {
             let path = store.root.join(name);
             let mut builder = fs::DirBuilder::new();
-            builder.recursive(true).mode(0o700).create(&path).map_err(system("create", &path))?;
+            builder.recursive(true).mode(0o700).create(&path).map_err(io_error("create", &path))?;
         }
         if let Some(store_lock) = store.try_lock_exclusive()? {
             store.trash_torn_layers();
             let trash = store.trash_partial_layers();
             if !trash.is_empty() {
-                store_lock.share().map_err(system("lock", &store.root))?;
-                let remove = move || collect::empty_trash(&trash, store_lock);
+                store_lock.downgrade().map_err(io_error("lock", &store.root))?;
+                let remove = move || gc::empty_trash(&trash, store_lock);
                 // If the thread cannot be started, the next garbage collection empties the trash.
                 drop(std::thread::Builder::new().name("images".into()).spawn(remove));
             }
@@ -154,9 +156,9 @@ impl Store {
     }
 
     /// Returns a handle to a store that `open` has already created.
-    pub fn at(root: impl Into<PathBuf>) -> Self {
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        Self { root: root.into(), boot: boot.trim().to_owned() }
+    pub fn from_existing(root: impl Into<PathBuf>) -> Self {
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        Self { root: root.into(), boot_id: boot_id.trim().to_owned() }
     }
 
     /// Returns the store's directory.
@@ -166,13 +168,13 @@ impl Store {
 
     /// Prevents all removal until the lock is dropped. Blocks while a removal is in progress.
     pub fn lock_shared(&self) -> Result<StoreLock, StoreError> {
-        self.take("lock", FlockOperation::LockShared)
+        self.acquire_lock("lock", FlockOperation::LockShared)
     }
 
     /// Protects one image's stored manifest and its layers, including those not yet pulled, until the lock is dropped.
     /// The caller must hold a store lock and may release it afterwards.
     pub fn pin_image(&self, manifest: &Digest) -> Result<StoreLock, StoreError> {
-        self.take(&lock_name(manifest), FlockOperation::LockShared)
+        self.acquire_lock(&lock_name(manifest), FlockOperation::LockShared)
     }
 
     /// Locks the store exclusively, or returns `None` if it is in use.
@@ -183,50 +185,50 @@ impl Store {
     /// Locks a layer exclusively, blocking while another process unpacks it. The caller must hold a lock on the store
     /// or on an image that contains the layer.
     pub fn lock_layer(&self, digest: &Digest) -> Result<StoreLock, StoreError> {
-        self.take(&lock_name(digest), FlockOperation::LockExclusive)
+        self.acquire_lock(&lock_name(digest), FlockOperation::LockExclusive)
     }
 
     /// Locks a named volume exclusively, blocking while another task creates it. The lock file is next to the volume,
     /// because `locks` is cleaned up with the layers.
     pub fn lock_volume(&self, name: &str) -> Result<StoreLock, StoreError> {
-        self.take(&format!("volumes/.{name}.lock"), FlockOperation::LockExclusive)
+        self.acquire_lock(&format!("volumes/.{name}.lock"), FlockOperation::LockExclusive)
     }
 
-    fn take(&self, name: &str, operation: FlockOperation) -> Result<StoreLock, StoreError> {
-        let lock = self.lock(name)?;
-        let locked = rustix::fs::flock(&lock, operation);
-        locked.map_err(|error| system("lock", &self.root.join(name))(error.into()))?;
-        Ok(StoreLock { lock })
+    fn acquire_lock(&self, name: &str, operation: FlockOperation) -> Result<StoreLock, StoreError> {
+        let file = self.open_lock_file(name)?;
+        let locked = rustix::fs::flock(&file, operation);
+        locked.map_err(|error| io_error("lock", &self.root.join(name))(error.into()))?;
+        Ok(StoreLock { file })
     }
 
     /// Takes an exclusive lock, or returns `None` if it is held.
     fn try_lock(&self, name: &str) -> Result<Option<StoreLock>, StoreError> {
-        let lock = self.lock(name)?;
-        match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(StoreLock { lock })),
+        let file = self.open_lock_file(name)?;
+        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => Ok(Some(StoreLock { file })),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
-            Err(error) => Err(system("lock", &self.root.join(name))(error.into())),
+            Err(error) => Err(io_error("lock", &self.root.join(name))(error.into())),
         }
     }
 
-    fn lock(&self, name: &str) -> Result<File, StoreError> {
+    fn open_lock_file(&self, name: &str) -> Result<File, StoreError> {
         let path = self.root.join(name);
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        options.open(&path).map_err(system("open", &path))
+        options.open(&path).map_err(io_error("open", &path))
     }
 
     /// Stores a manifest or config.
     pub fn put_blob(&self, bytes: &[u8]) -> Result<Digest, StoreError> {
-        let digest = Digest::of(bytes);
-        files::write(&self.root.join("tmp"), &self.blob_path(&digest), bytes)?;
+        let digest = Digest::compute(bytes);
+        files::write_atomic(&self.root.join("tmp"), &self.blob_path(&digest), bytes)?;
         Ok(digest)
     }
 
     /// Reads a manifest or config. Returns `None` if it is missing or does not match its digest.
-    pub fn blob(&self, digest: &Digest) -> Option<Vec<u8>> {
+    pub fn read_blob(&self, digest: &Digest) -> Option<Vec<u8>> {
         let bytes = files::read(&self.blob_path(digest), image::MAX_DOCUMENT_BYTES).ok()?;
-        (Digest::of(&bytes) == *digest).then_some(bytes)
+        (Digest::compute(&bytes) == *digest).then_some(bytes)
     }
 
     fn blob_path(&self, digest: &Digest) -> PathBuf {
@@ -238,7 +240,7 @@ impl Store {
     }
 
     /// Returns the directory with a layer's files.
-    pub fn layer(&self, digest: &Digest) -> PathBuf {
+    pub fn layer_dir(&self, digest: &Digest) -> PathBuf {
         self.layer_path(digest).join("fs")
     }
 
@@ -250,33 +252,33 @@ impl Store {
 
     /// Creates an empty directory to unpack a layer into. The caller must hold the layer's lock.
     pub fn begin_layer(&self, digest: &Digest) -> Result<PathBuf, StoreError> {
-        let path = self.unfinished(digest);
-        remove_tree(&path).map_err(system("remove", &path))?;
+        let path = self.partial_layer_path(digest);
+        remove_tree(&path).map_err(io_error("remove", &path))?;
         for path in [&path, &path.join("fs")] {
-            fs::DirBuilder::new().mode(0o755).create(path).map_err(system("create", path))?;
+            fs::DirBuilder::new().mode(0o755).create(path).map_err(io_error("create", path))?;
         }
         Ok(path.join("fs"))
     }
 
     /// Commits an unpacked layer to the store. The caller must hold the layer's lock.
     pub fn finish_layer(&self, digest: &Digest, bytes: u64, entries: u64) -> Result<(), StoreError> {
-        let (from, to) = (self.unfinished(digest), self.layer_path(digest));
-        let metadata = LayerMetadata { bytes, entries, boot: self.boot.clone() };
+        let (from, to) = (self.partial_layer_path(digest), self.layer_path(digest));
+        let metadata = LayerMetadata { bytes, entries, boot_id: self.boot_id.clone() };
         let path = from.join("about.json");
-        let text = serde_json::to_vec(&metadata).map_err(|error| system("write", &path)(error.into()))?;
-        fs::write(&path, text).map_err(system("write", &path))?;
-        remove_tree(&to).map_err(system("remove", &to))?;
-        fs::rename(&from, &to).map_err(system("rename", &from))
+        let text = serde_json::to_vec(&metadata).map_err(|error| io_error("write", &path)(error.into()))?;
+        fs::write(&path, text).map_err(io_error("write", &path))?;
+        remove_tree(&to).map_err(io_error("remove", &to))?;
+        fs::rename(&from, &to).map_err(io_error("rename", &from))
     }
 
     /// Removes a partly unpacked layer.
     pub fn abandon_layer(&self, digest: &Digest) {
-        if let Err(error) = remove_tree(&self.unfinished(digest)) {
+        if let Err(error) = remove_tree(&self.partial_layer_path(digest)) {
             tracing::warn!(%error, %digest, "cannot remove a partially unpacked layer");
         }
     }
 
-    fn unfinished(&self, digest: &Digest) -> PathBuf {
+    fn partial_layer_path(&self, digest: &Digest) -> PathBuf {
         self.root.join("tmp").join(digest.hex())
     }
 
@@ -287,11 +289,11 @@ impl Store {
         if missing.is_empty() {
             return Ok(());
         }
-        let root = File::open(&self.root).map_err(system("open", &self.root))?;
-        rustix::fs::syncfs(&root).map_err(|error| system("sync", &self.root)(error.into()))?;
+        let root = File::open(&self.root).map_err(io_error("open", &self.root))?;
+        rustix::fs::syncfs(&root).map_err(|error| io_error("sync", &self.root)(error.into()))?;
         for path in missing {
             match File::create(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(system("create", &path)(error)),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error("create", &path)(error)),
                 _ => {}
             }
         }
@@ -299,26 +301,31 @@ impl Store {
     }
 
     /// Points a name at an image, replacing any previous target.
-    pub fn put_name(&self, reference: &Reference, manifest: Digest, remote: Option<Digest>) -> Result<(), StoreError> {
-        let name = Name { name: reference.to_string(), manifest, remote };
+    pub fn put_name(
+        &self,
+        reference: &Reference,
+        manifest: Digest,
+        remote_digest: Option<Digest>,
+    ) -> Result<(), StoreError> {
+        let name = NameRecord { name: reference.to_string(), manifest, remote_digest };
         let path = self.name_path(reference);
-        let text = serde_json::to_vec(&name).map_err(|error| system("write", &path)(error.into()))?;
-        files::write(&self.root.join("tmp"), &path, &text)
+        let text = serde_json::to_vec(&name).map_err(|error| io_error("write", &path)(error.into()))?;
+        files::write_atomic(&self.root.join("tmp"), &path, &text)
     }
 
     fn name_path(&self, reference: &Reference) -> PathBuf {
-        self.root.join("names").join(Digest::of(reference.to_string().as_bytes()).hex())
+        self.root.join("names").join(Digest::compute(reference.to_string().as_bytes()).hex())
     }
 
     /// Returns the stored record of a name.
-    pub fn name(&self, reference: &Reference) -> Option<Name> {
+    pub fn read_name(&self, reference: &Reference) -> Option<NameRecord> {
         let text = files::read(&self.name_path(reference), 64 << 10).ok()?;
-        serde_json::from_slice(&text).ok().filter(|name: &Name| name.name == reference.to_string())
+        serde_json::from_slice(&text).ok().filter(|name: &NameRecord| name.name == reference.to_string())
     }
 
     /// Returns the image with this name if it is complete, and updates its last use.
     pub fn find(&self, reference: &Reference, platform: &Platform) -> Result<Option<Image>, ImageError> {
-        let Some(name) = self.name(reference) else { return Ok(None) };
+        let Some(name) = self.read_name(reference) else { return Ok(None) };
         let found = self.image(&name.manifest, platform)?;
         if found.is_some() {
             touch(&self.name_path(reference));
@@ -328,20 +335,22 @@ impl Store {
 
     /// Returns the image of a manifest if it is complete.
     pub fn image(&self, manifest: &Digest, platform: &Platform) -> Result<Option<Image>, ImageError> {
-        let Some(text) = self.blob(manifest) else { return Ok(None) };
-        let read = Manifest::read(&text)?;
-        let Some(config) = read.config.as_ref().and_then(|config| self.blob(&config.digest)) else { return Ok(None) };
-        let (config, _) = image::read_config(&config, platform)?;
-        let layers: Vec<Digest> = read.layers.iter().map(|layer| layer.digest).collect();
+        let Some(text) = self.read_blob(manifest) else { return Ok(None) };
+        let parsed = Manifest::parse(&text)?;
+        let Some(config) = parsed.config.as_ref().and_then(|config| self.read_blob(&config.digest)) else {
+            return Ok(None);
+        };
+        let (config, _) = image::parse_config(&config, platform)?;
+        let layers: Vec<Digest> = parsed.layers.iter().map(|layer| layer.digest).collect();
         if layers.iter().any(|layer| self.layer_metadata(layer).is_none()) {
             return Ok(None);
         }
-        let directories = layers.iter().map(|layer| self.layer(layer)).collect();
+        let directories = layers.iter().map(|layer| self.layer_dir(layer)).collect();
         Ok(Some(Image { manifest: *manifest, layers, directories, config }))
     }
 
     /// Returns the directory of a named volume. The name must have been validated.
-    pub fn volume(&self, name: &str) -> PathBuf {
+    pub fn volume_dir(&self, name: &str) -> PathBuf {
         self.root.join("volumes").join(name)
     }
 }
@@ -356,8 +365,8 @@ mod tests {
     }
 
     /// Puts an image of one layer into a store.
-    fn put(store: &Store, name: &str, bytes: u64) -> (Reference, Digest) {
-        let layer = Digest::of(name.as_bytes());
+    fn add_image(store: &Store, name: &str, bytes: u64) -> (Reference, Digest) {
+        let layer = Digest::compute(name.as_bytes());
         fs::write(store.begin_layer(&layer).unwrap().join("file"), name).unwrap();
         store.finish_layer(&layer, bytes, 1).unwrap();
         let config = store.put_blob(format!("{{\"note\":{name:?}}}").as_bytes()).unwrap();
@@ -370,12 +379,12 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_found_only_while_all_of_it_is_there() {
+    fn image_is_found_only_while_complete() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
-        let (reference, layer) = put(&store, "a", 1);
+        let (reference, layer) = add_image(&store, "a", 1);
         let image = store.find(&reference, &amd64()).unwrap().unwrap();
-        assert_eq!((image.layers, image.directories), (vec![layer], vec![store.layer(&layer)]));
+        assert_eq!((image.layers, image.directories), (vec![layer], vec![store.layer_dir(&layer)]));
         assert_eq!(store.find(&Reference::parse("b").unwrap(), &amd64()).unwrap(), None);
         fs::remove_file(store.layer_path(&layer).join("about.json")).unwrap();
         assert_eq!(store.find(&reference, &amd64()).unwrap(), None);
@@ -387,7 +396,7 @@ mod tests {
         let (foreign, unmanaged) = (directory.path().join("tmp"), directory.path().join("lost+found"));
         fs::create_dir(&foreign).unwrap();
         fs::write(foreign.join("photo"), "x").unwrap();
-        assert!(matches!(Store::open(directory.path()), Err(StoreError::Foreign(path)) if path == foreign));
+        assert!(matches!(Store::open(directory.path()), Err(StoreError::ForeignFiles(path)) if path == foreign));
         assert!(foreign.join("photo").exists());
         // Entries outside the managed directories are allowed, as on a dedicated disk.
         fs::rename(&foreign, &unmanaged).unwrap();
@@ -401,11 +410,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
         let mut store = Store::open(&root).unwrap();
-        store.boot = "an earlier boot".to_owned();
-        let (torn, torn_layer) = put(&store, "torn", 1);
-        let (whole, whole_layer) = put(&store, "whole", 1);
-        store.sync(&[whole_layer]).unwrap();
-        store.begin_layer(&Digest::of(b"unfinished")).unwrap();
+        store.boot_id = "an earlier boot".to_owned();
+        let (torn, torn_layer) = add_image(&store, "torn", 1);
+        let (synced, synced_layer) = add_image(&store, "whole", 1);
+        store.sync(&[synced_layer]).unwrap();
+        store.begin_layer(&Digest::compute(b"unfinished")).unwrap();
         // Nothing is removed while a helper holds the store.
         let store_lock = store.lock_shared().unwrap();
         let store = Store::open(&root).unwrap();
@@ -413,10 +422,10 @@ mod tests {
         drop(store_lock);
         let store = Store::open(&root).unwrap();
         // The background removal releases the store lock when it is done.
-        rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::LockExclusive).unwrap();
+        rustix::fs::flock(store.open_lock_file("lock").unwrap(), FlockOperation::LockExclusive).unwrap();
         assert_eq!(store.find(&torn, &amd64()).unwrap(), None);
         assert!(!store.layer_path(&torn_layer).exists());
-        assert!(store.find(&whole, &amd64()).unwrap().is_some());
+        assert!(store.find(&synced, &amd64()).unwrap().is_some());
         assert_eq!(fs::read_dir(root.join("tmp")).unwrap().count(), 0);
     }
 
@@ -425,17 +434,17 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let now = SystemTime::now();
-        let names = ["a", "b", "c"].map(|name| put(&store, name, 100));
-        let used = crate::root::Record::test(&store, "task", &names[0].0, &amd64());
+        let names = ["a", "b", "c"].map(|name| add_image(&store, name, 100));
+        let rootfs_record = crate::rootfs::RootfsRecord::create_for_test(&store, "task", &names[0].0, &amd64());
         for (age, (reference, _)) in [300, 200, 100].into_iter().zip(&names) {
             let file = File::options().write(true).open(store.name_path(reference)).unwrap();
             file.set_modified(now - Duration::from_secs(age)).unwrap();
         }
         let collect = |delay: Option<u64>, max: Option<u64>| {
-            let policy = Policy { delay: delay.map(Duration::from_secs), max_bytes: max };
-            store.collect(&policy, now).unwrap().map(|collected| collected.images)
+            let policy = GcPolicy { delay: delay.map(Duration::from_secs), max_bytes: max };
+            store.collect_garbage(&policy, now).unwrap().map(|collected| collected.removed_images)
         };
-        let present = || names.each_ref().map(|(_, layer)| store.layer(layer).exists());
+        let present = || names.each_ref().map(|(_, layer)| store.layer_dir(layer).exists());
         assert_eq!(collect(None, None), Some(0));
         assert_eq!(collect(Some(250), None), Some(0), "an image in use is kept");
         assert_eq!(collect(None, Some(250)), Some(1));
@@ -443,7 +452,7 @@ mod tests {
         let store_lock = store.lock_shared().unwrap();
         assert_eq!(collect(Some(0), None), None, "the store is locked");
         drop(store_lock);
-        fs::remove_file(used).unwrap();
+        fs::remove_file(rootfs_record).unwrap();
         assert_eq!(collect(Some(50), None), Some(2));
         assert_eq!(present(), [false; 3]);
         assert_eq!(fs::read_dir(store.root.join("blobs")).unwrap().count(), 0);
@@ -453,29 +462,33 @@ mod tests {
     fn store_users_do_not_wait_for_layer_removal() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
-        let (_, layer) = put(&store, "a", 1);
-        let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
+        let (_, layer) = add_image(&store, "a", 1);
+        let policy = GcPolicy { delay: Some(Duration::ZERO), max_bytes: None };
         let (_, trash, _store_lock) = store.unlink_garbage(&policy, SystemTime::now()).unwrap().unwrap();
-        assert!(!store.layer(&layer).exists());
-        rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::NonBlockingLockShared).unwrap();
+        assert!(!store.layer_dir(&layer).exists());
+        rustix::fs::flock(store.open_lock_file("lock").unwrap(), FlockOperation::NonBlockingLockShared).unwrap();
         // The same layer can be unpacked again meanwhile.
         store.begin_layer(&layer).unwrap();
         assert!(trash[0].join("fs/file").exists());
-        assert_eq!(store.collect(&policy, SystemTime::now()).unwrap(), None, "only one collection runs at a time");
+        assert_eq!(
+            store.collect_garbage(&policy, SystemTime::now()).unwrap(),
+            None,
+            "only one collection runs at a time"
+        );
     }
 
     #[test]
     fn partial_layers_block_nothing_while_they_await_removal() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
-        let layer = Digest::of(b"unfinished");
+        let layer = Digest::compute(b"unfinished");
         fs::write(store.begin_layer(&layer).unwrap().join("file"), "x").unwrap();
-        let left = store.trash_partial_layers();
+        let trash = store.trash_partial_layers();
         store.begin_layer(&layer).unwrap();
-        assert!(left[0].join("fs/file").exists());
+        assert!(trash[0].join("fs/file").exists());
         // If the agent is killed now, the next one empties the trash.
-        let both = store.trash_partial_layers();
-        assert!(both.len() == 2 && both.contains(&left[0]), "{both:?}");
+        let all_trash = store.trash_partial_layers();
+        assert!(all_trash.len() == 2 && all_trash.contains(&trash[0]), "{all_trash:?}");
     }
 
     #[test]
@@ -483,11 +496,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
         let store = Store::open(&root).unwrap();
-        let (reference, layer) = put(&store, "a", 1);
-        let record = crate::root::Record::test(&store, "task", &reference, &amd64());
-        let manifest = store.blob_path(&store.name(&reference).unwrap().manifest);
+        let (reference, layer) = add_image(&store, "a", 1);
+        let record = crate::rootfs::RootfsRecord::create_for_test(&store, "task", &reference, &amd64());
+        let manifest = store.blob_path(&store.read_name(&reference).unwrap().manifest);
         let (metadata, backup) = (store.layer_path(&layer).join("about.json"), directory.path().join("aside"));
-        let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
+        let policy = GcPolicy { delay: Some(Duration::ZERO), max_bytes: None };
         for path in [record, store.name_path(&reference), manifest, metadata.clone()] {
             fs::rename(&path, &backup).unwrap();
             // A symlink loop exists but cannot be opened.
@@ -495,7 +508,7 @@ mod tests {
             if path == metadata {
                 Store::open(&root).unwrap();
             } else {
-                assert!(store.collect(&policy, SystemTime::now()).is_err(), "{}", path.display());
+                assert!(store.collect_garbage(&policy, SystemTime::now()).is_err(), "{}", path.display());
             }
             fs::rename(&backup, &path).unwrap();
             assert!(store.find(&reference, &amd64()).unwrap().is_some(), "{}", path.display());
@@ -503,16 +516,16 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_of_an_image_counts_from_the_end_of_its_last_use() {
+    fn gc_delay_counts_from_the_release_of_the_last_rootfs() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
-        let (reference, layer) = put(&store, "a", 1);
-        crate::root::Record::test(&store, "task", &reference, &amd64());
+        let (reference, layer) = add_image(&store, "a", 1);
+        crate::rootfs::RootfsRecord::create_for_test(&store, "task", &reference, &amd64());
         let name = File::options().write(true).open(store.name_path(&reference)).unwrap();
         name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
-        crate::root::release(&store, "task").unwrap();
-        let policy = Policy { delay: Some(Duration::from_secs(200)), max_bytes: None };
-        assert_eq!(store.collect(&policy, SystemTime::now()).unwrap().unwrap().images, 0);
-        assert!(store.layer(&layer).exists());
+        crate::rootfs::release(&store, "task").unwrap();
+        let policy = GcPolicy { delay: Some(Duration::from_secs(200)), max_bytes: None };
+        assert_eq!(store.collect_garbage(&policy, SystemTime::now()).unwrap().unwrap().removed_images, 0);
+        assert!(store.layer_dir(&layer).exists());
     }
 }

@@ -37,7 +37,7 @@ impl Platform {
     }
 
     /// Returns a sort key that orders an architecture's variants by their CPU requirements, with the baseline lowest.
-    pub fn level(&self) -> Vec<u32> {
+    pub fn variant_rank(&self) -> Vec<u32> {
         let numbers = self.variant.trim_start_matches('v').split('.').filter(|number| !number.is_empty());
         numbers.map(|number| number.parse().unwrap_or(u32::MAX)).collect()
     }
@@ -89,11 +89,14 @@ pub struct RegistryAccess {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// The maximum unpacked size of a layer, in bytes.
-    pub layer_bytes: u64,
+    #[serde(rename = "layer_bytes")]
+    pub max_layer_bytes: u64,
     /// The maximum number of files, directories and links in a layer.
-    pub layer_entries: u64,
+    #[serde(rename = "layer_entries")]
+    pub max_layer_entries: u64,
     /// The maximum number of layers.
-    pub layers: usize,
+    #[serde(rename = "layers")]
+    pub max_layers: usize,
     /// The space that must stay free on the store's disk, in bytes.
     #[serde(rename = "keep_free")]
     pub min_free_bytes: u64,
@@ -101,7 +104,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { layer_bytes: 32 << 30, layer_entries: 500_000, layers: 128, min_free_bytes: 256 << 20 }
+        Self { max_layer_bytes: 32 << 30, max_layer_entries: 500_000, max_layers: 128, min_free_bytes: 256 << 20 }
     }
 }
 
@@ -186,7 +189,7 @@ pub enum Event {
 
 /// The argument of `nomadd-image unpack`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unpack {
+pub struct UnpackRequest {
     /// The destination directory, into which the process chroots.
     pub directory: PathBuf,
     /// The size limits.
@@ -195,7 +198,7 @@ pub struct Unpack {
 
 /// The response line of `nomadd-image unpack`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unpacked {
+pub enum UnpackResponse {
     /// The layer was unpacked.
     Done {
         /// The total size of its files.
@@ -215,7 +218,7 @@ pub enum Unpacked {
 
 /// The argument of `nomadd-image copy`, which merges layers without overlayfs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copy {
+pub struct CopyRequest {
     /// The layer directories, the lowest first.
     pub layers: Vec<PathBuf>,
     /// The destination directory, which is created.

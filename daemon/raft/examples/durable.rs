@@ -13,7 +13,7 @@ use nomadd_state::{Command, NamespaceUpsert};
 fn config(directory: &Path, durability: Durability) -> Config {
     let server = Server { name: "bench.global".into(), address: "127.0.0.1:4647".into() };
     let mut config = Config::new(directory.to_owned(), server, durability, Runtime::real(2));
-    config.limits.free = 0;
+    config.limits.min_free_bytes = 0;
     config
 }
 
@@ -24,15 +24,15 @@ fn upsert(number: u64, size: usize) -> Command {
 }
 
 async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()> {
-    let begin = Instant::now();
-    let span = Duration::from_secs(2);
+    let started_at = Instant::now();
+    let duration = Duration::from_secs(2);
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..in_flight {
         let raft = raft.clone();
         tasks.spawn(async move {
             let mut latencies = Vec::new();
             let mut number = task;
-            while begin.elapsed() < span {
+            while started_at.elapsed() < duration {
                 let start = Instant::now();
                 raft.propose(upsert(number, size)).await?;
                 latencies.push(start.elapsed());
@@ -46,7 +46,7 @@ async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()>
         latencies.extend(joined??);
     }
     latencies.sort();
-    let rate = latencies.len() as f64 / begin.elapsed().as_secs_f64();
+    let rate = latencies.len() as f64 / started_at.elapsed().as_secs_f64();
     let (p50, p99) = (latencies[latencies.len() / 2], latencies[latencies.len() * 99 / 100]);
     println!("{in_flight:>5} in flight, {size:>5} bytes: {rate:>9.0}/s  p50 {p50:>10.1?}  p99 {p99:>10.1?}");
     Ok(())
@@ -57,12 +57,12 @@ async fn main() -> anyhow::Result<()> {
     let directory =
         std::env::args().nth(1).map_or_else(|| std::env::temp_dir().join("nomadd-raft-bench"), PathBuf::from);
     for durability in [Durability::Sync, Durability::NoSync] {
-        let _old = std::fs::remove_dir_all(&directory);
+        let _ignored = std::fs::remove_dir_all(&directory);
         let start = Instant::now();
         let (raft, _) = Raft::open(config(&directory, durability)).await?;
         println!("{durability:?}: new directory opened in {:.1?}", start.elapsed());
-        for chunk in 0..1000 {
-            raft.propose(upsert(chunk, 1024)).await?;
+        for number in 0..1000 {
+            raft.propose(upsert(number, 1024)).await?;
         }
         let start = Instant::now();
         raft.shutdown().await;
@@ -88,6 +88,6 @@ async fn main() -> anyhow::Result<()> {
         );
         raft.shutdown().await;
     }
-    let _gone = std::fs::remove_dir_all(&directory);
+    let _cleanup = std::fs::remove_dir_all(&directory);
     Ok(())
 }

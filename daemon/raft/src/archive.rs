@@ -20,10 +20,10 @@ const MAGIC: [u8; 7] = *b"nomaddS";
 /// The format this release writes.
 const FORMAT: u8 = 2;
 /// The previous, uncompressed format, which is still read.
-const PLAIN: u8 = 1;
-const MAX_HEADER: usize = 1 << 20;
+const UNCOMPRESSED_FORMAT: u8 = 1;
+const MAX_HEADER_BYTES: usize = 1 << 20;
 /// Bytes of the stream in a chunk.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The metadata of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct SnapshotHeader {
 
 /// The result of verifying a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inspected {
+pub struct SnapshotInfo {
     /// The snapshot's metadata.
     pub header: SnapshotHeader,
     /// The format that it is written in.
@@ -60,8 +60,8 @@ pub struct Inspected {
     pub checksum: u32,
 }
 
-fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotError {
-    move |source| SnapshotError::Io { what, source }
+fn io_error(operation: &'static str) -> impl FnOnce(io::Error) -> SnapshotError {
+    move |source| SnapshotError::Io { operation, source }
 }
 
 /// A writer that tracks length and checksum.
@@ -81,14 +81,14 @@ impl ChecksumWriter<'_> {
 }
 
 /// Splits the state's stream into compressed chunks.
-struct Chunks<'a, 'b> {
+struct ChunkWriter<'a, 'b> {
     out: &'a mut ChecksumWriter<'b>,
     chunk: Vec<u8>,
     /// The buffer for a compressed chunk.
     compressed: Vec<u8>,
 }
 
-impl Chunks<'_, '_> {
+impl ChunkWriter<'_, '_> {
     fn write_chunk(&mut self) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());
@@ -103,14 +103,14 @@ impl Chunks<'_, '_> {
     }
 }
 
-impl Write for Chunks<'_, '_> {
+impl Write for ChunkWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let fits = (CHUNK - self.chunk.len()).min(bytes.len());
-        self.chunk.extend_from_slice(&bytes[..fits]);
-        if self.chunk.len() == CHUNK {
+        let count = (CHUNK_BYTES - self.chunk.len()).min(bytes.len());
+        self.chunk.extend_from_slice(&bytes[..count]);
+        if self.chunk.len() == CHUNK_BYTES {
             self.write_chunk()?;
         }
-        Ok(fits)
+        Ok(count)
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -121,14 +121,14 @@ impl Write for Chunks<'_, '_> {
 pub(crate) fn write(state: &State, header: &SnapshotHeader, out: &mut dyn Write) -> Result<u64, SnapshotError> {
     let write_error = || io_error("write the snapshot");
     let mut out = ChecksumWriter { inner: out, length: 0, checksum: 0 };
-    let head = rmp_serde::to_vec_named(header).map_err(|error| SnapshotError::Damaged(error.to_string()))?;
+    let header_bytes = rmp_serde::to_vec_named(header).map_err(|error| SnapshotError::Damaged(error.to_string()))?;
     out.put(&MAGIC).map_err(write_error())?;
     out.put(&[FORMAT]).map_err(write_error())?;
-    out.put(&(head.len() as u32).to_le_bytes()).map_err(write_error())?;
-    out.put(&crc32c::crc32c(&head).to_le_bytes()).map_err(write_error())?;
-    out.put(&head).map_err(write_error())?;
-    let compressed = vec![0; get_maximum_output_size(CHUNK)];
-    let mut chunks = Chunks { out: &mut out, chunk: Vec::with_capacity(CHUNK), compressed };
+    out.put(&(header_bytes.len() as u32).to_le_bytes()).map_err(write_error())?;
+    out.put(&crc32c::crc32c(&header_bytes).to_le_bytes()).map_err(write_error())?;
+    out.put(&header_bytes).map_err(write_error())?;
+    let compressed = vec![0; get_maximum_output_size(CHUNK_BYTES)];
+    let mut chunks = ChunkWriter { out: &mut out, chunk: Vec::with_capacity(CHUNK_BYTES), compressed };
     snapshot::write(state, &mut chunks).map_err(|error| SnapshotError::State(error.into()))?;
     chunks.write_chunk().map_err(write_error())?;
     out.put(&[0; 4]).map_err(write_error())?;
@@ -140,105 +140,105 @@ pub(crate) fn write(state: &State, header: &SnapshotHeader, out: &mut dyn Write)
     Ok(out.length)
 }
 
-/// Reads a snapshot incrementally, limiting both the compressed and the decompressed size to `max` bytes.
-struct Source<'a> {
+/// Reads a snapshot incrementally, limiting both the compressed and the decompressed size to `max_bytes` bytes.
+struct SnapshotReader<'a> {
     inner: &'a mut dyn Read,
     format: u8,
     length: u64,
     checksum: u32,
     decompressed_bytes: u64,
-    max: u64,
+    max_bytes: u64,
 }
 
-impl<'a> Source<'a> {
-    fn new(inner: &'a mut dyn Read, max: u64) -> Self {
-        Self { inner, format: FORMAT, length: 0, checksum: 0, decompressed_bytes: 0, max }
+impl<'a> SnapshotReader<'a> {
+    fn new(inner: &'a mut dyn Read, max_bytes: u64) -> Self {
+        Self { inner, format: FORMAT, length: 0, checksum: 0, decompressed_bytes: 0, max_bytes }
     }
-    fn fill(&mut self, into: &mut [u8]) -> Result<(), SnapshotError> {
-        if self.length + into.len() as u64 > self.max {
-            return Err(SnapshotError::TooLarge(Size(self.max)));
+    fn read_exact(&mut self, buf: &mut [u8]) -> Result<(), SnapshotError> {
+        if self.length + buf.len() as u64 > self.max_bytes {
+            return Err(SnapshotError::TooLarge(Size(self.max_bytes)));
         }
-        self.inner.read_exact(into).map_err(|error| match error.kind() {
+        self.inner.read_exact(buf).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 SnapshotError::Damaged(format!("it is truncated after byte {}", self.length))
             }
-            _ => SnapshotError::Io { what: "read the snapshot", source: error },
+            _ => SnapshotError::Io { operation: "read the snapshot", source: error },
         })?;
-        self.length += into.len() as u64;
-        self.checksum = crc32c::crc32c_append(self.checksum, into);
+        self.length += buf.len() as u64;
+        self.checksum = crc32c::crc32c_append(self.checksum, buf);
         Ok(())
     }
     fn read_u32(&mut self) -> Result<u32, SnapshotError> {
         let mut bytes = [0; 4];
-        self.fill(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(u32::from_le_bytes(bytes))
     }
-    fn header(&mut self) -> Result<SnapshotHeader, SnapshotError> {
+    fn read_header(&mut self) -> Result<SnapshotHeader, SnapshotError> {
         let mut magic = [0; 8];
-        self.fill(&mut magic).map_err(|error| match error {
-            SnapshotError::Damaged(_) => SnapshotError::Foreign,
+        self.read_exact(&mut magic).map_err(|error| match error {
+            SnapshotError::Damaged(_) => SnapshotError::NotASnapshot,
             other => other,
         })?;
         if magic[..7] != MAGIC {
-            return Err(SnapshotError::Foreign);
+            return Err(SnapshotError::NotASnapshot);
         }
         self.format = magic[7];
-        if ![PLAIN, FORMAT].contains(&self.format) {
-            return Err(SnapshotError::Version { found: self.format, known: FORMAT });
+        if ![UNCOMPRESSED_FORMAT, FORMAT].contains(&self.format) {
+            return Err(SnapshotError::UnsupportedFormat { found: self.format, supported: FORMAT });
         }
         let (length, crc) = (self.read_u32()? as usize, self.read_u32()?);
-        if length > MAX_HEADER {
+        if length > MAX_HEADER_BYTES {
             return Err(SnapshotError::Damaged(format!("its header claims {length} bytes")));
         }
-        let mut head = vec![0; length];
-        self.fill(&mut head)?;
-        if crc32c::crc32c(&head) != crc {
+        let mut header_bytes = vec![0; length];
+        self.read_exact(&mut header_bytes)?;
+        if crc32c::crc32c(&header_bytes) != crc {
             return Err(SnapshotError::Damaged("checksum mismatch in its header".to_owned()));
         }
-        rmp_serde::from_slice(&head).map_err(|error| SnapshotError::Damaged(format!("its header: {error}")))
+        rmp_serde::from_slice(&header_bytes).map_err(|error| SnapshotError::Damaged(format!("its header: {error}")))
     }
     /// Reads the next chunk as stored. Returns false at the end.
-    fn chunk(&mut self, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
+    fn read_chunk(&mut self, buf: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         let length = self.read_u32()? as usize;
-        into.clear();
+        buf.clear();
         if length == 0 {
             return Ok(false);
         }
-        if length > get_maximum_output_size(CHUNK) {
+        if length > get_maximum_output_size(CHUNK_BYTES) {
             return Err(SnapshotError::Damaged(format!("a chunk before byte {} claims {length} bytes", self.length)));
         }
         let crc = self.read_u32()?;
-        into.resize(length, 0);
-        self.fill(into)?;
-        if crc32c::crc32c(into) != crc {
+        buf.resize(length, 0);
+        self.read_exact(buf)?;
+        if crc32c::crc32c(buf) != crc {
             return Err(SnapshotError::Damaged(format!("checksum mismatch in the chunk before byte {}", self.length)));
         }
         Ok(true)
     }
     /// Reads and decompresses the next chunk. `scratch` holds the compressed bytes.
-    fn read_decompressed(&mut self, stored: &mut Vec<u8>, into: &mut Vec<u8>) -> Result<bool, SnapshotError> {
-        into.clear();
-        if !self.chunk(stored)? {
+    fn read_decompressed(&mut self, scratch: &mut Vec<u8>, buf: &mut Vec<u8>) -> Result<bool, SnapshotError> {
+        buf.clear();
+        if !self.read_chunk(scratch)? {
             return Ok(false);
         }
-        if self.format == PLAIN {
-            std::mem::swap(stored, into);
+        if self.format == UNCOMPRESSED_FORMAT {
+            std::mem::swap(scratch, buf);
             return Ok(true);
         }
-        into.resize(CHUNK, 0);
-        let length = decompress_into(stored, into)
+        buf.resize(CHUNK_BYTES, 0);
+        let length = decompress_into(scratch, buf)
             .map_err(|error| SnapshotError::Damaged(format!("the chunk before byte {}: {error}", self.length)))?;
-        into.truncate(length);
+        buf.truncate(length);
         self.decompressed_bytes += length as u64;
-        if self.decompressed_bytes > self.max {
-            return Err(SnapshotError::TooLarge(Size(self.max)));
+        if self.decompressed_bytes > self.max_bytes {
+            return Err(SnapshotError::TooLarge(Size(self.max_bytes)));
         }
         Ok(true)
     }
-    fn trailer(&mut self) -> Result<(u64, u32), SnapshotError> {
+    fn read_trailer(&mut self) -> Result<(u64, u32), SnapshotError> {
         let length = self.length;
         let mut bytes = [0; 8];
-        self.fill(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         let checksum = self.checksum;
         if u64::from_le_bytes(bytes) != length || self.read_u32()? != checksum {
             return Err(SnapshotError::Damaged("its checksum does not match its content".to_owned()));
@@ -248,55 +248,59 @@ impl<'a> Source<'a> {
 }
 
 /// A reader over the decompressed chunks.
-struct Body<'a, 'b> {
-    source: &'a mut Source<'b>,
-    stored: Vec<u8>,
+struct BodyReader<'a, 'b> {
+    source: &'a mut SnapshotReader<'b>,
+    scratch: Vec<u8>,
     chunk: Vec<u8>,
     position: usize,
-    ended: bool,
-    failure: &'a mut Option<SnapshotError>,
+    at_end: bool,
+    error: &'a mut Option<SnapshotError>,
 }
 
-impl Read for Body<'_, '_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.position == self.chunk.len() && !self.ended {
+impl Read for BodyReader<'_, '_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.position == self.chunk.len() && !self.at_end {
             self.position = 0;
-            match self.source.read_decompressed(&mut self.stored, &mut self.chunk) {
-                Ok(more) => self.ended = !more,
+            match self.source.read_decompressed(&mut self.scratch, &mut self.chunk) {
+                Ok(more) => self.at_end = !more,
                 Err(error) => {
                     let text = error.to_string();
-                    *self.failure = Some(error);
-                    self.ended = true;
+                    *self.error = Some(error);
+                    self.at_end = true;
                     return Err(io::Error::other(text));
                 }
             }
         }
-        let count = into.len().min(self.chunk.len() - self.position);
-        into[..count].copy_from_slice(&self.chunk[self.position..self.position + count]);
+        let count = buf.len().min(self.chunk.len() - self.position);
+        buf[..count].copy_from_slice(&self.chunk[self.position..self.position + count]);
         self.position += count;
         Ok(count)
     }
 }
 
 /// Reads a whole snapshot. Fails unless all checksums match and this server supports the snapshot's command set.
-pub(crate) fn read(from: &mut dyn Read, max: u64, known: CommandSet) -> Result<(SnapshotHeader, State), SnapshotError> {
-    let mut source = Source::new(from, max);
-    let header = source.header()?;
+pub(crate) fn read(
+    reader: &mut dyn Read,
+    max: u64,
+    supported: CommandSet,
+) -> Result<(SnapshotHeader, State), SnapshotError> {
+    let mut source = SnapshotReader::new(reader, max);
+    let header = source.read_header()?;
     let mut failure = None;
-    let (stored, chunk) = (Vec::new(), Vec::new());
-    let mut body = Body { source: &mut source, stored, chunk, position: 0, ended: false, failure: &mut failure };
+    let (scratch, chunk) = (Vec::new(), Vec::new());
+    let mut body = BodyReader { source: &mut source, scratch, chunk, position: 0, at_end: false, error: &mut failure };
     let state = snapshot::read(&mut body);
     // Verify any remaining chunks too.
     let rest = io::copy(&mut body, &mut io::sink());
     match (failure, state, rest) {
         (Some(error), ..) => Err(error),
         (None, Err(error), _) => Err(SnapshotError::State(error.into())),
-        (None, Ok(_), Err(error)) => Err(SnapshotError::Io { what: "read the snapshot", source: error }),
+        (None, Ok(_), Err(error)) => Err(SnapshotError::Io { operation: "read the snapshot", source: error }),
         (None, Ok(_), Ok(more)) if more > 0 => Err(SnapshotError::Damaged(format!("{more} bytes follow its tables"))),
         (None, Ok(state), Ok(_)) => {
-            source.trailer()?;
+            source.read_trailer()?;
             match state.command_set() {
-                found if found > known => Err(SnapshotError::Newer { found, known }),
+                found if found > supported => Err(SnapshotError::UnsupportedCommandSet { found, supported }),
                 _ => Ok((header, state)),
             }
         }
@@ -304,16 +308,16 @@ pub(crate) fn read(from: &mut dyn Read, max: u64, known: CommandSet) -> Result<(
 }
 
 /// Reads only the header.
-pub(crate) fn header(from: &mut dyn Read) -> Result<SnapshotHeader, SnapshotError> {
-    Source::new(from, u64::MAX).header()
+pub(crate) fn header(reader: &mut dyn Read) -> Result<SnapshotHeader, SnapshotError> {
+    SnapshotReader::new(reader, u64::MAX).read_header()
 }
 
 /// Verifies a whole snapshot without building its state, and returns its metadata.
-pub fn inspect(mut from: impl Read) -> Result<Inspected, SnapshotError> {
-    let mut source = Source::new(&mut from, u64::MAX);
-    let header = source.header()?;
+pub fn inspect(mut reader: impl Read) -> Result<SnapshotInfo, SnapshotError> {
+    let mut source = SnapshotReader::new(&mut reader, u64::MAX);
+    let header = source.read_header()?;
     let mut chunk = Vec::new();
-    while source.chunk(&mut chunk)? {}
-    let (size, checksum) = source.trailer()?;
-    Ok(Inspected { header, format: source.format, size, checksum })
+    while source.read_chunk(&mut chunk)? {}
+    let (size, checksum) = source.read_trailer()?;
+    Ok(SnapshotInfo { header, format: source.format, size, checksum })
 }

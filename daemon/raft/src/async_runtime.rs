@@ -1,6 +1,6 @@
 //! The async runtime for openraft: tokio, with seeded randomness and without sub-microsecond sleeps.
 //!
-//! Random numbers come from the node's seeds (`seeded`), so that a simulation reproduces its elections.
+//! Random numbers come from the node's seeds (`with_seeds`), so that a simulation reproduces its elections.
 //!
 //! openraft reports flushed entries at most once per microsecond and sleeps for the remainder. tokio's timer resolution
 //! is a millisecond, so under load every batch would wait 1 to 2 ms needlessly (3.7 ms instead of 0.2 ms with 16
@@ -22,7 +22,7 @@ tokio::task_local! {
 }
 
 /// Runs a future, and the openraft tasks that it spawns, with random numbers from `seeds`.
-pub(crate) fn seeded<F: Future>(seeds: Seeds, future: F) -> impl Future<Output = F::Output> {
+pub(crate) fn with_seeds<F: Future>(seeds: Seeds, future: F) -> impl Future<Output = F::Output> {
     SEEDS.scope(seeds, future)
 }
 
@@ -70,8 +70,8 @@ impl AsyncRuntime for RaftRuntime {
         RaftSleep((duration > MIN_SLEEP).then(|| Box::pin(TokioRuntime::sleep(duration))))
     }
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let later = deadline > TokioInstant::now() + MIN_SLEEP;
-        RaftSleep(later.then(|| Box::pin(TokioRuntime::sleep_until(deadline))))
+        let must_sleep = deadline > TokioInstant::now() + MIN_SLEEP;
+        RaftSleep(must_sleep.then(|| Box::pin(TokioRuntime::sleep_until(deadline))))
     }
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
         TokioRuntime::timeout(duration, future)

@@ -7,7 +7,7 @@ use crate::wire::{
 
 /// Tries to decode the bytes as every Raft message. Returns whether any succeeded.
 pub fn check_message(bytes: &[u8]) -> bool {
-    let append = read_append(bytes).is_ok();
+    let is_append = read_append(bytes).is_ok();
     let is_request = read::<WireVoteRequest>(bytes).is_ok()
         || read::<SnapshotChunk>(bytes).is_ok()
         || read::<ControlMessage>(bytes).is_ok();
@@ -15,5 +15,5 @@ pub fn check_message(bytes: &[u8]) -> bool {
         || read::<Reply<WireVoteResponse>>(bytes).is_ok()
         || read::<Reply<SnapshotChunkResponse>>(bytes).is_ok()
         || read::<Reply<ControlResponse>>(bytes).is_ok();
-    append || is_request || is_response
+    is_append || is_request || is_response
 }

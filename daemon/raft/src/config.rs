@@ -16,11 +16,11 @@ use crate::peers::Peers;
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Writes are rejected while the data directory's file system has fewer free bytes than this.
-    pub free: u64,
+    pub min_free_bytes: u64,
     /// The size limit of one command, in bytes.
-    pub entry: u64,
+    pub max_entry_bytes: u64,
     /// The maximum bytes of commands in flight. Further commands wait, then fail as busy.
-    pub waiting: usize,
+    pub max_in_flight_bytes: usize,
     /// How long a command waits for capacity before it fails as busy.
     pub queue_timeout: Duration,
     /// The number of new entries that triggers a snapshot (`raft_snapshot_threshold`).
@@ -33,24 +33,24 @@ pub struct Limits {
     /// How many entries before the snapshot stay in the log (`raft_trailing_logs`).
     pub trailing_logs: u64,
     /// The size at which a log segment is closed, in bytes (at most 1 GiB).
-    pub segment: u64,
+    pub segment_bytes: u64,
     /// The size limit of a restored snapshot, in bytes.
-    pub restore: u64,
+    pub max_restore_bytes: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            free: 256 << 20,
-            entry: 32 << 20,
-            waiting: 64 << 20,
+            min_free_bytes: 256 << 20,
+            max_entry_bytes: 32 << 20,
+            max_in_flight_bytes: 64 << 20,
             queue_timeout: Duration::from_secs(2),
             snapshot_threshold: 8192,
             snapshot_interval: Duration::from_secs(120),
             snapshot_bytes: 64 << 20,
             trailing_logs: 10_240,
-            segment: 16 << 20,
-            restore: 16 << 30,
+            segment_bytes: 16 << 20,
+            max_restore_bytes: 16 << 30,
         }
     }
 }
@@ -60,7 +60,7 @@ impl Default for Limits {
 pub enum Bootstrap {
     /// It bootstraps a single-server cluster at once.
     #[default]
-    Alone,
+    SingleServer,
     /// It waits for `Raft::bootstrap`, or for a leader to add it.
     Wait,
 }
@@ -87,7 +87,7 @@ pub struct Config {
     /// The directory of the log and snapshots (`DATA_DIR/server/raft`). It is created if missing.
     pub directory: PathBuf,
     /// The server id for a new directory. An existing directory keeps its own.
-    pub fresh_id: ServerId,
+    pub initial_id: ServerId,
     /// Name and RPC address of this server, for the cluster's configuration.
     pub server: Server,
     /// The connections to other servers. `None` for a server without networking.
@@ -100,7 +100,7 @@ pub struct Config {
     pub limits: Limits,
     /// The newest command set (a numbered group of Raft commands) that this server can apply. Upgrade tests set it
     /// below or above `CommandSet::CURRENT` to simulate other releases.
-    pub commands: CommandSet,
+    pub command_set: CommandSet,
     /// The disk.
     pub disk: Arc<dyn Disk>,
     /// The clock, task spawner and blocking pool.
@@ -110,17 +110,17 @@ pub struct Config {
 impl Config {
     /// The default configuration for a directory on the real disk.
     pub fn new(directory: PathBuf, server: Server, durability: Durability, runtime: Runtime) -> Self {
-        let fresh_id = ServerId(nomadd_model::NodeId::from_random(runtime.seeds.id()));
+        let initial_id = ServerId(nomadd_model::NodeId::from_random(runtime.seeds.id()));
         let disk = Arc::new(RealDisk { durability });
         Self {
             directory,
-            fresh_id,
+            initial_id,
             server,
             peers: None,
             bootstrap: Bootstrap::default(),
             timing: Timing::default(),
             limits: Limits::default(),
-            commands: CommandSet::CURRENT,
+            command_set: CommandSet::CURRENT,
             disk,
             runtime,
         }

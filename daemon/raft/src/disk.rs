@@ -26,7 +26,7 @@ pub enum Durability {
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Open {
+pub enum OpenMode {
     /// Open an existing file read-only.
     Read,
     /// Open an existing file for writing in place.
@@ -42,7 +42,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Lists the names in a directory, sorted.
     fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
     /// Opens a file.
-    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>>;
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file atomically, replacing the target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
@@ -50,7 +50,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Makes a directory's entries durable.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
     /// Bytes that this process can still write on the file system of `path`.
-    fn free(&self, path: &Path) -> io::Result<u64>;
+    fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 }
 
 /// An open file; positions and lengths in bytes.
@@ -58,7 +58,7 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Its length.
     fn length(&self) -> io::Result<u64>;
     /// Fills `buf` from `offset` on; fewer bytes only at the end of the file.
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `data` at `offset`.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// Extends the file with zeros to at least `length`, so that later writes need no new blocks.
@@ -79,7 +79,7 @@ pub(crate) fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
 /// Writes a small file atomically and durably. It cannot use `nomadd_fs`, because the write must go through [`Disk`].
 pub(crate) fn write_atomic(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
-    let file = disk.open(&temporary, Open::Create)?;
+    let file = disk.open(&temporary, OpenMode::Create)?;
     file.write_at(content, 0)?;
     file.sync()?;
     disk.rename(&temporary, path)?;

@@ -15,10 +15,10 @@ use crate::space::Size;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The file system failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The path.
         path: PathBuf,
         /// Why it failed.
@@ -34,20 +34,20 @@ pub enum OpenError {
     },
     /// The data directory has another release's format.
     #[error(
-        "data directory {path} has format {found}, this release reads format {known}: run the release that wrote \
+        "data directory {path} has format {found}, this release reads format {supported}: run the release that wrote \
          it, or give this agent another data_dir"
     )]
-    Version {
+    UnsupportedFormat {
         /// The data directory.
         path: PathBuf,
         /// The format found.
         found: u64,
         /// The format that this release reads.
-        known: u64,
+        supported: u64,
     },
     /// The version file is missing or invalid.
     #[error("{path} is damaged: {reason}; restore it from a backup of this server's data directory")]
-    DataDir {
+    InvalidVersionFile {
         /// The file.
         path: PathBuf,
         /// What is wrong.
@@ -57,34 +57,34 @@ pub enum OpenError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The newest snapshot cannot be read.
-    #[error("snapshot {path} cannot be used: {next}")]
+    #[error("snapshot {path} cannot be used: {advice}")]
     Snapshot {
         /// The file.
         path: PathBuf,
         /// What to do.
-        next: String,
+        advice: String,
         /// What is wrong with it.
         source: SnapshotError,
     },
     /// Entries between snapshot and log are gone.
     #[error(
-        "the log begins at entry {first}, but the newest snapshot in {path} ends at {index}: put the newer snapshot back; or, {}",
+        "the log begins at entry {first_log_index}, but the newest snapshot in {path} ends at {snapshot_index}: put the newer snapshot back; or, {}",
         recovery_advice(path)
     )]
-    Gap {
+    LogGap {
         /// The snapshot directory.
         path: PathBuf,
         /// The first entry of the log.
-        first: u64,
+        first_log_index: u64,
         /// The last entry of the snapshot; 0 when there is none.
-        index: u64,
+        snapshot_index: u64,
     },
     /// Acknowledged entries are gone.
     #[error(
         "the log on the disk ends at entry {found}, but entry {applied} was acknowledged: the disk lost synced data; {}",
         recovery_advice(log)
     )]
-    Lost {
+    EntriesLost {
         /// The log directory.
         log: PathBuf,
         /// The last entry found.
@@ -97,13 +97,13 @@ pub enum OpenError {
         "the log in {path} is empty, but this server had entries: the disk was lost; restore the directory from a \
          backup of this server, or remove all of {path} to start with empty state"
     )]
-    Emptied {
+    LogLost {
         /// The data directory.
         path: PathBuf,
     },
     /// `peers.json` or `recovered.json` is invalid.
     #[error("{path} cannot be used: {reason}")]
-    Peers {
+    InvalidPeersFile {
         /// The file.
         path: PathBuf,
         /// What is wrong with it.
@@ -134,42 +134,42 @@ pub enum MembershipError {
         "this server is already in a cluster with {servers} and cannot bootstrap another; does bootstrap_expect \
          differ between servers?"
     )]
-    Bootstrapped {
+    AlreadyBootstrapped {
         /// Its servers.
         servers: String,
     },
     /// The list does not name this server, or names one twice.
     #[error("cannot bootstrap a cluster with these servers: {reason}")]
-    List {
+    InvalidServerList {
         /// What is wrong with it.
         reason: String,
     },
     /// No member has this id.
     #[error("no server of this cluster has the id {id}")]
-    Unknown {
+    UnknownServer {
         /// The id.
         id: ServerId,
     },
     /// A member has that name or address under another id.
     #[error(
-        "{} at {} has the id {found}, but this cluster knows {} at {} as {known}: its disk was lost or another server took its place; remove the old one first (operator raft remove-peer -peer-id {known})", newcomer.name, newcomer.address, member.name, member.address
+        "{} at {} has the id {joining_id}, but this cluster knows {} at {} as {member_id}: its disk was lost or another server took its place; remove the old one first (operator raft remove-peer -peer-id {member_id})", joining.name, joining.address, member.name, member.address
     )]
-    Known {
+    IdConflict {
         /// The joining server.
-        newcomer: Box<Server>,
+        joining: Box<Server>,
         /// Its id.
-        found: ServerId,
+        joining_id: ServerId,
         /// The member.
         member: Box<Server>,
         /// The member's id.
-        known: ServerId,
+        member_id: ServerId,
     },
     /// Two live servers have the same id.
     #[error(
         "the servers at {first} and {second} both have the id {id}: a data directory was copied; stop one of the \
          two, clear the raft directory of the copy, and let it join as a new server"
     )]
-    Cloned {
+    DuplicateId {
         /// The id.
         id: ServerId,
         /// The first server's address.
@@ -178,18 +178,18 @@ pub enum MembershipError {
         second: String,
     },
     /// A different server responds at the address.
-    #[error("the server at {address} is {found}, not {id}")]
+    #[error("the server at {address} is {found}, not {expected}")]
     WrongServer {
         /// The address.
         address: String,
         /// The id of the server that responded.
         found: ServerId,
         /// The expected id.
-        id: ServerId,
+        expected: ServerId,
     },
     /// The server is excluded from Raft.
     #[error("server {name} is excluded from Raft: {reason}")]
-    Refused {
+    Excluded {
         /// Its name.
         name: String,
         /// The reason that the server gave.
@@ -213,14 +213,14 @@ pub enum MembershipError {
     },
     /// The remaining voters would have no quorum.
     #[error(
-        "{name} is needed for quorum while the leader cannot reach {silent}: first remove the servers that will not \
+        "{name} is needed for quorum while the leader cannot reach {unreachable}: first remove the servers that will not \
          return (operator raft remove-peer), or wait until they are back"
     )]
     QuorumRequired {
         /// The name of the server to remove.
         name: String,
         /// The names of the unreachable voters.
-        silent: String,
+        unreachable: String,
     },
     /// A leadership transfer failed.
     #[error("the leadership transfer to {to} timed out: {reason}")]
@@ -235,7 +235,7 @@ pub enum MembershipError {
     Uncertain,
     /// The change cannot be written to the log.
     #[error(transparent)]
-    Refuse(#[from] ProposeError),
+    Propose(#[from] ProposeError),
 }
 
 /// The leader's id and address.
@@ -294,13 +294,13 @@ pub enum ProposeError {
     },
     /// Not all servers support the command's command set (a numbered group of Raft commands) yet.
     #[error(
-        "this needs command set {needed}, and the cluster uses set {used} until every server runs a release that knows set {needed}"
+        "this needs command set {needed}, and the cluster uses set {enabled} until every server runs a release that knows set {needed}"
     )]
     CommandSetNotEnabled {
         /// The command set that the command belongs to.
         needed: CommandSet,
         /// The set that the cluster may use.
-        used: CommandSet,
+        enabled: CommandSet,
     },
     /// Too many writes are in flight.
     #[error("too many writes are waiting for the disk: try again in a moment")]
@@ -320,34 +320,34 @@ pub enum ProposeError {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// Reading or writing failed.
-    #[error("cannot {what}")]
+    #[error("cannot {operation}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// Why it failed.
         source: io::Error,
     },
     /// It is not a snapshot.
     #[error("this is not a snapshot of nomadd: its header is not recognized")]
-    Foreign,
+    NotASnapshot,
     /// The snapshot has another release's format.
-    #[error("the snapshot has format {found}, this release reads {known}: use the release that wrote it")]
-    Version {
+    #[error("the snapshot has format {found}, this release reads {supported}: use the release that wrote it")]
+    UnsupportedFormat {
         /// The format found.
         found: u8,
         /// The format that this release reads.
-        known: u8,
+        supported: u8,
     },
     /// The snapshot needs a newer command set.
     #[error(
-        "the snapshot comes from a cluster that uses command set {found}, and only sets up to {known} can be used \
+        "the snapshot comes from a cluster that uses command set {found}, and only sets up to {supported} can be used \
          here: run the release that wrote it on every server"
     )]
-    Newer {
+    UnsupportedCommandSet {
         /// The set that the cluster of the snapshot uses.
         found: CommandSet,
         /// The newest set that can be used.
-        known: CommandSet,
+        supported: CommandSet,
     },
     /// It is corrupt or truncated.
     #[error("the snapshot is damaged: {0}")]
@@ -366,7 +366,7 @@ pub enum SnapshotError {
     Restoring,
     /// This server cannot accept a restore now.
     #[error(transparent)]
-    Refused(#[from] ProposeError),
+    Propose(#[from] ProposeError),
     /// Raft could not restart with the restored state.
     #[error("the restored state could not be started: {0}")]
     Start(String),

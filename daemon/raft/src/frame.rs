@@ -7,9 +7,9 @@
 
 use std::ops::Range;
 
-pub(crate) const HEADER: usize = 64;
-const BATCH: usize = 24;
-pub(crate) const RECORD: usize = 12;
+pub(crate) const SEGMENT_HEADER_BYTES: usize = 64;
+const BATCH_HEADER_BYTES: usize = 24;
+pub(crate) const RECORD_HEADER_BYTES: usize = 12;
 const MAGIC: [u8; 8] = *b"nomaddL\x01";
 const BATCH_MAGIC: [u8; 4] = *b"nLb\xa7";
 /// The format byte of batches and records.
@@ -19,7 +19,7 @@ pub(crate) const MAX_RECORDS: usize = 60_000;
 
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
+pub(crate) struct SegmentHeader {
     /// The segment's sequence number.
     pub(crate) number: u64,
     /// The number of its first batch.
@@ -30,9 +30,9 @@ pub(crate) struct Header {
     pub(crate) salt: u32,
 }
 
-impl Header {
-    pub(crate) fn encode(self) -> [u8; HEADER] {
-        let mut bytes = [0; HEADER];
+impl SegmentHeader {
+    pub(crate) fn encode(self) -> [u8; SEGMENT_HEADER_BYTES] {
+        let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.first_batch.to_le_bytes());
@@ -48,7 +48,7 @@ impl Header {
     }
     /// Returns `None` if the bytes are not a valid header.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes = bytes.get(..HEADER)?;
+        let bytes = bytes.get(..SEGMENT_HEADER_BYTES)?;
         if bytes[..8] != MAGIC || u32_at(bytes, 60)? != crc32c::crc32c(&bytes[..60]) {
             return None;
         }
@@ -63,17 +63,17 @@ impl Header {
 
 /// Builds one batch in a reusable buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct BatchBuilder {
     pub(crate) bytes: Vec<u8>,
     records: u16,
 }
 
-impl Batch {
+impl BatchBuilder {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         // Release the memory of an unusually large entry.
         self.bytes.shrink_to(1 << 20);
-        self.bytes.resize(BATCH, 0);
+        self.bytes.resize(BATCH_HEADER_BYTES, 0);
         self.records = 0;
     }
     pub(crate) const fn is_empty(&self) -> bool {
@@ -86,14 +86,14 @@ impl Batch {
     pub(crate) fn push(&mut self, salt: u32, kind: u8, parts: &[&[u8]]) -> Range<usize> {
         let start = self.bytes.len();
         let length: usize = parts.iter().map(|part| part.len()).sum();
-        let mut head = [0; RECORD];
-        head[0] = FORMAT;
-        head[1] = kind;
-        head[4..8].copy_from_slice(&(length as u32).to_le_bytes());
+        let mut header = [0; RECORD_HEADER_BYTES];
+        header[0] = FORMAT;
+        header[1] = kind;
+        header[4..8].copy_from_slice(&(length as u32).to_le_bytes());
         let crc =
-            parts.iter().fold(crc32c::crc32c_append(salt, &head[..8]), |crc, part| crc32c::crc32c_append(crc, part));
-        head[8..].copy_from_slice(&crc.to_le_bytes());
-        self.bytes.extend_from_slice(&head);
+            parts.iter().fold(crc32c::crc32c_append(salt, &header[..8]), |crc, part| crc32c::crc32c_append(crc, part));
+        header[8..].copy_from_slice(&crc.to_le_bytes());
+        self.bytes.extend_from_slice(&header);
         for part in parts {
             self.bytes.extend_from_slice(part);
         }
@@ -102,16 +102,16 @@ impl Batch {
     }
     /// Closes the batch as the `number`th and returns its bytes.
     pub(crate) fn seal(&mut self, salt: u32, number: u64) -> &[u8] {
-        let length = (self.bytes.len() - BATCH) as u32;
-        let head = &mut self.bytes[..BATCH];
-        head[..4].copy_from_slice(&BATCH_MAGIC);
-        head[4] = FORMAT;
-        head[5] = 0;
-        head[6..8].copy_from_slice(&self.records.to_le_bytes());
-        head[8..12].copy_from_slice(&length.to_le_bytes());
-        head[12..20].copy_from_slice(&number.to_le_bytes());
-        let crc = crc32c::crc32c_append(salt, &head[..20]);
-        head[20..].copy_from_slice(&crc.to_le_bytes());
+        let length = (self.bytes.len() - BATCH_HEADER_BYTES) as u32;
+        let header = &mut self.bytes[..BATCH_HEADER_BYTES];
+        header[..4].copy_from_slice(&BATCH_MAGIC);
+        header[4] = FORMAT;
+        header[5] = 0;
+        header[6..8].copy_from_slice(&self.records.to_le_bytes());
+        header[8..12].copy_from_slice(&length.to_le_bytes());
+        header[12..20].copy_from_slice(&number.to_le_bytes());
+        let crc = crc32c::crc32c_append(salt, &header[..20]);
+        header[20..].copy_from_slice(&crc.to_le_bytes());
         &self.bytes
     }
 }
@@ -121,12 +121,12 @@ impl Batch {
 pub(crate) struct Record {
     pub(crate) kind: u8,
     /// The byte range of the whole record, header and body.
-    pub(crate) at: Range<usize>,
+    pub(crate) range: Range<usize>,
 }
 
 impl Record {
     pub(crate) fn body<'a>(&self, file: &'a [u8]) -> &'a [u8] {
-        file.get(self.at.start + RECORD..self.at.end).unwrap_or_default()
+        file.get(self.range.start + RECORD_HEADER_BYTES..self.range.end).unwrap_or_default()
     }
 }
 
@@ -139,51 +139,51 @@ pub(crate) struct DecodedBatch {
 }
 
 /// Reads the batch at `start`. Returns `None` if it is absent, corrupt or truncated.
-pub(crate) fn batch(file: &[u8], start: usize, salt: u32) -> Option<DecodedBatch> {
-    let head = file.get(start..start.checked_add(BATCH)?)?;
-    if head[..4] != BATCH_MAGIC
-        || head[4] != FORMAT
-        || head[5] != 0
-        || u32_at(head, 20)? != crc32c::crc32c_append(salt, &head[..20])
+pub(crate) fn decode_batch(file: &[u8], start: usize, salt: u32) -> Option<DecodedBatch> {
+    let header = file.get(start..start.checked_add(BATCH_HEADER_BYTES)?)?;
+    if header[..4] != BATCH_MAGIC
+        || header[4] != FORMAT
+        || header[5] != 0
+        || u32_at(header, 20)? != crc32c::crc32c_append(salt, &header[..20])
     {
         return None;
     }
-    let count = u16::from_le_bytes([head[6], head[7]]);
-    let end = (start + BATCH).checked_add(u32_at(head, 8)? as usize)?;
+    let count = u16::from_le_bytes([header[6], header[7]]);
+    let end = (start + BATCH_HEADER_BYTES).checked_add(u32_at(header, 8)? as usize)?;
     file.get(start..end)?;
     let mut records = Vec::with_capacity(count.into());
-    let mut at = start + BATCH;
+    let mut offset = start + BATCH_HEADER_BYTES;
     for _ in 0..count {
-        let found = record(file.get(at..end)?, salt)?;
-        records.push(Record { kind: found.kind, at: at..at + found.at.end });
-        at += found.at.end;
+        let found = decode_record(file.get(offset..end)?, salt)?;
+        records.push(Record { kind: found.kind, range: offset..offset + found.range.end });
+        offset += found.range.end;
     }
-    (at == end).then_some(DecodedBatch { number: u64_at(head, 12)?, records, end })
+    (offset == end).then_some(DecodedBatch { number: u64_at(header, 12)?, records, end })
 }
 
 /// Reads the record that `bytes` starts with.
-pub(crate) fn record(bytes: &[u8], salt: u32) -> Option<Record> {
-    let head = bytes.get(..RECORD)?;
-    let end = RECORD.checked_add(u32_at(head, 4)? as usize)?;
-    let body = bytes.get(RECORD..end)?;
-    let intact = head[0] == FORMAT
-        && head[2..4] == [0, 0]
-        && u32_at(head, 8)? == crc32c::crc32c_append(crc32c::crc32c_append(salt, &head[..8]), body);
-    intact.then_some(Record { kind: head[1], at: 0..end })
+pub(crate) fn decode_record(bytes: &[u8], salt: u32) -> Option<Record> {
+    let header = bytes.get(..RECORD_HEADER_BYTES)?;
+    let end = RECORD_HEADER_BYTES.checked_add(u32_at(header, 4)? as usize)?;
+    let body = bytes.get(RECORD_HEADER_BYTES..end)?;
+    let intact = header[0] == FORMAT
+        && header[2..4] == [0, 0]
+        && u32_at(header, 8)? == crc32c::crc32c_append(crc32c::crc32c_append(salt, &header[..8]), body);
+    intact.then_some(Record { kind: header[1], range: 0..end })
 }
 
 /// Finds a valid batch after `start`. If there is one, the bad data at `start` is corruption and not a torn write.
-pub(crate) fn batch_after(file: &[u8], start: usize, salt: u32) -> Option<usize> {
+pub(crate) fn find_batch_after(file: &[u8], start: usize, salt: u32) -> Option<usize> {
     let rest = file.get(start..)?;
     let candidates = rest.windows(BATCH_MAGIC.len()).enumerate().filter(|(_, window)| **window == BATCH_MAGIC);
-    candidates.map(|(offset, _)| start + offset).find(|at| batch(file, *at, salt).is_some())
+    candidates.map(|(offset, _)| start + offset).find(|candidate| decode_batch(file, *candidate, salt).is_some())
 }
 
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
+pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(offset..offset + 8)?.try_into().ok()?))
 }
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -192,7 +192,7 @@ mod tests {
 
     fn two_batches() -> (Vec<u8>, usize) {
         let mut file = Vec::new();
-        let mut builder = Batch::default();
+        let mut builder = BatchBuilder::default();
         builder.clear();
         builder.push(7, 1, &[b"first", b" record"]);
         builder.push(7, 2, &[b""]);
@@ -205,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn batches_come_back_as_they_were_made() {
+    fn batches_round_trip() {
         let (file, second) = two_batches();
-        let first = batch(&file, 0, 7).unwrap();
+        let first = decode_batch(&file, 0, 7).unwrap();
         assert_eq!((first.number, first.records.len(), first.end), (1, 2, second));
         assert_eq!(first.records[0].body(&file), b"first record");
-        assert_eq!(batch(&file, second, 7).unwrap().end, file.len());
-        assert!(batch(&file, 0, 8).is_none(), "another segment's salt");
+        assert_eq!(decode_batch(&file, second, 7).unwrap().end, file.len());
+        assert!(decode_batch(&file, 0, 8).is_none(), "another segment's salt");
     }
 
     #[test]
@@ -221,25 +221,25 @@ mod tests {
             let mut corrupted = file.clone();
             corrupted[bit / 8] ^= 1 << (bit % 8);
             if bit / 8 < second {
-                assert!(batch(&corrupted, 0, 7).is_none(), "bit {bit}");
-                assert_eq!(batch_after(&corrupted, 1, 7), Some(second));
+                assert!(decode_batch(&corrupted, 0, 7).is_none(), "bit {bit}");
+                assert_eq!(find_batch_after(&corrupted, 1, 7), Some(second));
             } else {
-                assert!(batch(&corrupted, second, 7).is_none(), "bit {bit}");
-                assert_eq!(batch_after(&corrupted, second + 1, 7), None);
+                assert!(decode_batch(&corrupted, second, 7).is_none(), "bit {bit}");
+                assert_eq!(find_batch_after(&corrupted, second + 1, 7), None);
             }
         }
     }
 
     #[test]
-    fn a_header_comes_back_and_its_damage_is_seen() {
-        let header = Header { number: 3, first_batch: 9, previous: Some((41, 2)), salt: 5 };
+    fn header_round_trips_and_detects_corruption() {
+        let header = SegmentHeader { number: 3, first_batch: 9, previous: Some((41, 2)), salt: 5 };
         let bytes = header.encode();
-        assert_eq!(Header::decode(&bytes), Some(header));
+        assert_eq!(SegmentHeader::decode(&bytes), Some(header));
         for bit in 0..bytes.len() * 8 {
             let mut corrupted = bytes;
             corrupted[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Header::decode(&corrupted), None, "bit {bit}");
+            assert_eq!(SegmentHeader::decode(&corrupted), None, "bit {bit}");
         }
-        assert_eq!(Header::decode(&bytes[..63]), None);
+        assert_eq!(SegmentHeader::decode(&bytes[..63]), None);
     }
 }

@@ -19,13 +19,13 @@ use openraft::EntryPayload;
 use openraft::storage::ApplyResponder;
 use tokio::sync::{broadcast, oneshot, watch};
 
-use crate::restore::{ApplyFault, ChunkOutcome, RestoreChunk, Spool};
+use crate::restore::{ApplyError, ChunkOutcome, RestoreChunk, Spool};
 use crate::snapshots::Snapshots;
 use crate::types::{Entry, LogId, Proposal, StoredMembership, Types};
 use crate::watch::Watchers;
 
 /// How many batches of events a slow reader may be behind.
-const EVENTS: usize = 1024;
+const EVENT_CHANNEL_CAPACITY: usize = 1024;
 
 /// The events of one applied entry.
 #[derive(Clone, Debug)]
@@ -37,80 +37,80 @@ pub struct AppliedEntry {
     /// The changed allocations that must be pushed to nodes, each with its node.
     pub assigned: Arc<[(NodeId, AllocationId)]>,
     /// Whether a snapshot replaced the whole state. There are no events for that.
-    pub replaced: bool,
+    pub state_replaced: bool,
 }
 
 impl AppliedEntry {
-    fn replaced(index: u64) -> Self {
-        Self { index, events: Arc::default(), assigned: Arc::default(), replaced: true }
+    fn for_replaced_state(index: u64) -> Self {
+        Self { index, events: Arc::default(), assigned: Arc::default(), state_replaced: true }
     }
 }
 
 /// The applied state, as readers see it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedState {
     pub(crate) state: Arc<State>,
-    pub(crate) last: Option<LogId>,
+    pub(crate) last_log_id: Option<LogId>,
     pub(crate) membership: StoredMembership,
     /// Whether a restore is in progress. Its chunks are not part of any state, so no snapshot can be taken.
     pub(crate) restoring: bool,
 }
 
-impl Applied {
+impl AppliedState {
     /// The state index of the last entry. It differs from the Raft index after a restore.
     fn index(&self) -> u64 {
-        self.last.map_or(0, |id| self.state.index_of(id.index))
+        self.last_log_id.map_or(0, |id| self.state.to_state_index(id.index))
     }
 }
 
 /// What the apply thread shares with readers.
 #[derive(Debug)]
-pub(crate) struct Published {
-    pub(crate) applied: ArcSwap<Applied>,
+pub(crate) struct PublishedState {
+    pub(crate) applied: ArcSwap<AppliedState>,
     /// The state index of the last applied entry.
     pub(crate) index: watch::Sender<u64>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) events: broadcast::Sender<AppliedEntry>,
     /// Why the state machine has halted, if it has.
-    pub(crate) halted: OnceLock<Arc<str>>,
+    pub(crate) halt_reason: OnceLock<Arc<str>>,
     /// The id of the last restore completed through the log.
-    pub(crate) restored: AtomicU64,
+    pub(crate) last_restore_id: AtomicU64,
     /// The decoded state of a restore that this server is proposing, which saves decoding its own chunks.
-    pub(crate) prepared: Mutex<Option<(u64, State)>>,
+    pub(crate) prepared_restore: Mutex<Option<(u64, State)>>,
 }
 
-impl Published {
-    pub(crate) fn new(applied: Applied) -> Self {
+impl PublishedState {
+    pub(crate) fn new(applied: AppliedState) -> Self {
         Self {
             index: watch::Sender::new(applied.index()),
             applied: ArcSwap::from_pointee(applied),
             watchers: Arc::default(),
-            events: broadcast::Sender::new(EVENTS),
-            halted: OnceLock::new(),
-            restored: AtomicU64::new(0),
-            prepared: Mutex::default(),
+            events: broadcast::Sender::new(EVENT_CHANNEL_CAPACITY),
+            halt_reason: OnceLock::new(),
+            last_restore_id: AtomicU64::new(0),
+            prepared_restore: Mutex::default(),
         }
     }
     /// Stores or clears the state of a restore that this server is proposing.
-    pub(crate) fn prepare(&self, prepared: Option<(u64, State)>) {
-        *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = prepared;
+    pub(crate) fn set_prepared_restore(&self, prepared: Option<(u64, State)>) {
+        *self.prepared_restore.lock().unwrap_or_else(PoisonError::into_inner) = prepared;
     }
     /// Takes the decoded state of a restore, if this server has it.
-    fn prepared(&self, restore: u64) -> Option<State> {
-        let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+    fn take_prepared_restore(&self, restore: u64) -> Option<State> {
+        let mut prepared = self.prepared_restore.lock().unwrap_or_else(PoisonError::into_inner);
         prepared.take_if(|(id, _)| *id == restore).map(|(_, state)| state)
     }
     /// Converts a Raft index into the state index that other crates use.
-    pub(crate) fn index_of(&self, entry: u64) -> u64 {
-        self.applied.load().state.index_of(entry)
+    pub(crate) fn index_of(&self, raft_index: u64) -> u64 {
+        self.applied.load().state.to_state_index(raft_index)
     }
     /// How many entries are applied, counted from index 0.
-    pub(crate) fn count(&self) -> u64 {
-        self.applied.load().last.map_or(0, |id| id.index + 1)
+    pub(crate) fn applied_count(&self) -> u64 {
+        self.applied.load().last_log_id.map_or(0, |id| id.index + 1)
     }
 }
 
-type Item = (Entry, Option<ApplyResponder<Types>>);
+type ApplyItem = (Entry, Option<ApplyResponder<Types>>);
 
 /// Whether anything can be subscribed to the changes of applied entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,20 +122,20 @@ pub(crate) enum Subscribers {
 }
 
 enum Work {
-    Apply { entries: Vec<Item>, subscribers: Subscribers, done: oneshot::Sender<io::Result<()>> },
-    Install { applied: Box<Applied>, done: oneshot::Sender<io::Result<()>> },
+    Apply { entries: Vec<ApplyItem>, subscribers: Subscribers, done: oneshot::Sender<io::Result<()>> },
+    Install { applied: Box<AppliedState>, done: oneshot::Sender<io::Result<()>> },
 }
 
 /// A handle to the apply thread, which exits when the last handle is dropped. openraft drives it through
 /// `fsm/store.rs`.
 #[derive(Clone, Debug)]
 pub(crate) struct Fsm {
-    pub(crate) published: Arc<Published>,
+    pub(crate) published: Arc<PublishedState>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) clock: Clock,
     /// Whether blocking work runs inline.
     pub(crate) inline: bool,
-    work: Worker,
+    worker: Worker,
     /// The receiver of this channel learns when openraft has dropped all its handles.
     _drop_guard: Option<tokio::sync::mpsc::Sender<()>>,
 }
@@ -144,7 +144,7 @@ pub(crate) struct Fsm {
 #[derive(Clone, Debug)]
 enum Worker {
     /// On the apply thread.
-    Queue(mpsc::SyncSender<Work>),
+    Thread(mpsc::SyncSender<Work>),
     /// Inline, in the simulation.
     Inline(Arc<Mutex<Applier>>),
 }
@@ -161,25 +161,25 @@ impl std::fmt::Debug for Work {
 impl Fsm {
     /// Starts the apply thread from the published state.
     pub(crate) fn start(
-        published: Arc<Published>,
+        published: Arc<PublishedState>,
         snapshots: Arc<Snapshots>,
         clock: Clock,
         inline: bool,
     ) -> io::Result<Self> {
-        let thread = Applier {
+        let applier = Applier {
             state: State::clone(&published.applied.load().state),
             published: Arc::clone(&published),
-            restore: Spool::new(&snapshots),
-            commands: snapshots.commands(),
+            restore_spool: Spool::new(&snapshots),
+            command_set: snapshots.command_set(),
         };
         let work = if inline {
-            Worker::Inline(Arc::new(Mutex::new(thread)))
+            Worker::Inline(Arc::new(Mutex::new(applier)))
         } else {
             let (work, queue) = mpsc::sync_channel(4);
-            std::thread::Builder::new().name("raft-apply".into()).spawn(move || thread.run(&queue))?;
-            Worker::Queue(work)
+            std::thread::Builder::new().name("raft-apply".into()).spawn(move || applier.run(&queue))?;
+            Worker::Thread(work)
         };
-        Ok(Self { published, snapshots, clock, inline, work, _drop_guard: None })
+        Ok(Self { published, snapshots, clock, inline, worker: work, _drop_guard: None })
     }
     /// A handle for openraft. It and its clones hold `drop_guard`.
     pub(crate) fn with_drop_guard(&self, drop_guard: tokio::sync::mpsc::Sender<()>) -> Self {
@@ -189,12 +189,12 @@ impl Fsm {
     async fn submit(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         let exited_error = || io::Error::other("the apply thread has exited");
-        match &self.work {
-            Worker::Queue(queue) => queue.send(work(done)).map_err(|_| exited_error())?,
+        match &self.worker {
+            Worker::Thread(queue) => queue.send(work(done)).map_err(|_| exited_error())?,
             Worker::Inline(applier) => applier.lock().unwrap_or_else(PoisonError::into_inner).process(work(done)),
         }
         result.await.map_err(|_| {
-            let _first = self.published.halted.set(
+            let _ignored = self.published.halt_reason.set(
                 "applying a log entry failed unexpectedly: this is a bug in nomadd; keep the data directory and \
                  report it"
                     .into(),
@@ -208,7 +208,7 @@ impl Fsm {
         self.submit(|done| Work::Apply { entries, subscribers, done }).await
     }
     /// Replaces the whole state.
-    pub(crate) async fn install(&self, applied: Applied) -> io::Result<()> {
+    pub(crate) async fn install(&self, applied: AppliedState) -> io::Result<()> {
         self.submit(|done| Work::Install { applied: Box::new(applied), done }).await
     }
 }
@@ -229,10 +229,10 @@ impl std::fmt::Debug for Applier {
 
 struct Applier {
     state: State,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
     /// Collects the chunks of a restore.
-    restore: Spool,
-    commands: CommandSet,
+    restore_spool: Spool,
+    command_set: CommandSet,
 }
 
 impl Applier {
@@ -255,24 +255,24 @@ impl Applier {
                 drop(done.send(result));
             }
             Work::Install { applied, done } => {
-                self.restore.clear();
+                self.restore_spool.clear();
                 self.state = State::clone(&applied.state);
                 let index = applied.index();
                 drop_in_background(self.published.applied.swap(Arc::from(applied)));
                 self.published.index.send_replace(index);
                 self.published.watchers.wake_all();
-                let _listeners = self.published.events.send(AppliedEntry::replaced(index));
+                let _receivers = self.published.events.send(AppliedEntry::for_replaced_state(index));
                 drop(done.send(Ok(())));
             }
         }
     }
 
-    fn apply(&mut self, entries: Vec<Item>, subscribers: Subscribers) -> io::Result<()> {
-        if let Some(reason) = self.published.halted.get() {
+    fn apply(&mut self, entries: Vec<ApplyItem>, subscribers: Subscribers) -> io::Result<()> {
+        if let Some(reason) = self.published.halt_reason.get() {
             return Err(io::Error::other(reason.to_string()));
         }
         let before = self.published.applied.load_full();
-        let (mut last, mut membership) = (before.last, before.membership.clone());
+        let (mut last_log_id, mut membership) = (before.last_log_id, before.membership.clone());
         let mut changes: Vec<WatchKey> = Vec::new();
         let mut responses = Vec::with_capacity(entries.len());
         let mut notifications = Vec::new();
@@ -280,60 +280,60 @@ impl Applier {
         let mut is_state_replaced = false;
         for (entry, responder) in entries {
             let raft_index = entry.log_id.index;
-            let mut index = self.state.index_of(raft_index);
+            let mut index = self.state.to_state_index(raft_index);
             let response = match entry.payload {
                 EntryPayload::Blank => {
                     // Every term starts with a blank entry, which aborts the previous leader's unfinished restore.
-                    self.restore.clear();
+                    self.restore_spool.clear();
                     Response::Ok { index }
                 }
                 EntryPayload::Membership(new) => {
                     membership = StoredMembership::new(Some(entry.log_id), new);
                     Response::Ok { index }
                 }
-                EntryPayload::Normal(proposal) => match self.read(raft_index, &proposal) {
+                EntryPayload::Normal(proposal) => match self.decode_entry(raft_index, &proposal) {
                     Ok(Some(DecodedEntry::RestoreChunk)) => Response::Ok { index },
                     Ok(Some(DecodedEntry::Restored)) => {
                         is_state_replaced = true;
                         index = self.state.index();
-                        notifications.push(AppliedEntry::replaced(index));
+                        notifications.push(AppliedEntry::for_replaced_state(index));
                         Response::Ok { index }
                     }
                     Ok(Some(DecodedEntry::Command(now, command))) => {
                         let applied = self.state.apply(index, now, command);
                         if subscribers == Subscribers::Present {
                             changes.extend(applied.changes);
-                            if !applied.events.is_empty() || !applied.assigned.is_empty() {
-                                let (events, assigned) = (applied.events.into(), applied.assigned.into());
-                                notifications.push(AppliedEntry { index, events, assigned, replaced: false });
+                            if !applied.events.is_empty() || !applied.node_updates.is_empty() {
+                                let (events, assigned) = (applied.events.into(), applied.node_updates.into());
+                                notifications.push(AppliedEntry { index, events, assigned, state_replaced: false });
                             }
                         }
                         applied.response
                     }
                     Ok(None) => Response::Ok { index },
-                    Err(ApplyFault::Disk(reason)) => {
+                    Err(ApplyError::Disk(reason)) => {
                         result =
                             Err(io::Error::other(format!("log entry {raft_index} cannot be applied yet: {reason}")));
                         break;
                     }
-                    Err(ApplyFault::Unreadable(reason)) => {
+                    Err(ApplyError::Unreadable(reason)) => {
                         let reason: Arc<str> = format!(
                             "log entry {raft_index} cannot be applied: {reason}; this server stops at entry {}: run \
                              the release that wrote it",
                             raft_index.saturating_sub(1)
                         )
                         .into();
-                        let _first = self.published.halted.set(Arc::clone(&reason));
+                        let _ignored = self.published.halt_reason.set(Arc::clone(&reason));
                         result = Err(io::Error::other(reason.to_string()));
                         break;
                     }
                 },
             };
-            last = Some(entry.log_id);
+            last_log_id = Some(entry.log_id);
             responses.extend(responder.map(|responder| (responder, response)));
         }
-        let restoring = self.restore.is_in_progress();
-        self.publish(Applied { state: Arc::new(self.state.clone()), last, membership, restoring });
+        let restoring = self.restore_spool.is_in_progress();
+        self.publish(AppliedState { state: Arc::new(self.state.clone()), last_log_id, membership, restoring });
         for (responder, response) in responses {
             responder.send(response);
         }
@@ -344,22 +344,22 @@ impl Applier {
         self.published.watchers.wake(changes);
         for notification in notifications {
             // It is fine if there are no subscribers.
-            let _listeners = self.published.events.send(notification);
+            let _receivers = self.published.events.send(notification);
         }
         result
     }
 
     /// Decodes an entry, and applies a restore chunk at once. Returns `None` for a chunk of a restore that has ended.
-    fn read(&mut self, raft_index: u64, proposal: &Proposal) -> Result<Option<DecodedEntry>, ApplyFault> {
-        let Some(chunk) = RestoreChunk::of(&proposal.stored).map_err(ApplyFault::Unreadable)? else {
-            let (now, command) = read(proposal, self.commands).map_err(ApplyFault::Unreadable)?;
+    fn decode_entry(&mut self, raft_index: u64, proposal: &Proposal) -> Result<Option<DecodedEntry>, ApplyError> {
+        let Some(chunk) = RestoreChunk::decode(&proposal.stored).map_err(ApplyError::Unreadable)? else {
+            let (now, command) = decode_command(proposal, self.command_set).map_err(ApplyError::Unreadable)?;
             return Ok(Some(DecodedEntry::Command(now, command)));
         };
-        Ok(match self.restore.take(chunk, |restore| self.published.prepared(restore))? {
-            ChunkOutcome::Ended => None,
-            ChunkOutcome::More => Some(DecodedEntry::RestoreChunk),
+        Ok(match self.restore_spool.apply_chunk(chunk, |restore| self.published.take_prepared_restore(restore))? {
+            ChunkOutcome::Aborted => None,
+            ChunkOutcome::Incomplete => Some(DecodedEntry::RestoreChunk),
             ChunkOutcome::Complete { restore, mut state } => {
-                self.published.restored.store(restore, Ordering::SeqCst);
+                self.published.last_restore_id.store(restore, Ordering::SeqCst);
                 state.restore_at(raft_index, &self.state);
                 self.state = *state;
                 Some(DecodedEntry::Restored)
@@ -367,7 +367,7 @@ impl Applier {
         })
     }
 
-    fn publish(&self, applied: Applied) {
+    fn publish(&self, applied: AppliedState) {
         let index = applied.index();
         self.published.applied.store(Arc::new(applied));
         self.published.index.send_replace(index);
@@ -375,7 +375,7 @@ impl Applier {
 }
 
 /// The stored form of a command: when it was proposed (ns since 1970, 8 bytes little-endian), then the command's own encoding.
-pub(crate) fn encode(now: Time, command: &Command) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub(crate) fn encode_command(now: Time, command: &Command) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mut stored = Vec::with_capacity(512);
     stored.extend_from_slice(&now.0.to_le_bytes());
     command.encode_into(&mut stored)?;
@@ -383,15 +383,15 @@ pub(crate) fn encode(now: Time, command: &Command) -> Result<Vec<u8>, rmp_serde:
 }
 
 /// Decodes a stored command. Fails if this server cannot apply it.
-pub(crate) fn read(proposal: &Proposal, known: CommandSet) -> Result<(Time, Command), String> {
-    if let Some(decoded) = proposal.take() {
+pub(crate) fn decode_command(proposal: &Proposal, supported: CommandSet) -> Result<(Time, Command), String> {
+    if let Some(decoded) = proposal.take_decoded() {
         return Ok(decoded);
     }
     let (now, command) = proposal.stored.split_first_chunk::<8>().ok_or("it is too short")?;
     let command = Command::decode(command).map_err(|error| nomadd_text::error_chain(&error))?;
-    match command.since() {
-        needed if needed > known => {
-            Err(format!("it needs command set {needed} of a newer release, and this one knows sets up to {known}"))
+    match command.required_set() {
+        needed if needed > supported => {
+            Err(format!("it needs command set {needed} of a newer release, and this one knows sets up to {supported}"))
         }
         _ => Ok((Time(i64::from_le_bytes(*now)), command)),
     }
@@ -399,13 +399,13 @@ pub(crate) fn read(proposal: &Proposal, known: CommandSet) -> Result<(Time, Comm
 
 /// Drops a replaced state on a background thread once it has no readers. Freeing a million allocations takes a second,
 /// which the last reader should not have to spend.
-fn drop_in_background(before: Arc<Applied>) {
+fn drop_in_background(old_state: Arc<AppliedState>) {
     const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
-    if before.state.allocation_count() < 10_000 {
+    if old_state.state.allocation_count() < 10_000 {
         return;
     }
     let wait = move || {
-        while Arc::strong_count(&before) > 1 || Arc::strong_count(&before.state) > 1 {
+        while Arc::strong_count(&old_state) > 1 || Arc::strong_count(&old_state.state) > 1 {
             std::thread::sleep(POLL_INTERVAL);
         }
     };
@@ -430,13 +430,13 @@ mod tests {
         let directory = Scratch::new("heard");
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
-        let published = Arc::new(Published::new(Applied::default()));
+        let published = Arc::new(PublishedState::new(AppliedState::default()));
         let mut events = published.events.subscribe();
         let fsm = Fsm::start(Arc::clone(&published), Arc::new(snapshots), Clock::manual(), true).unwrap();
         for (index, subscribers) in [(1, Subscribers::Absent), (2, Subscribers::Present)] {
             let node = Arc::new(Node { id: NodeId([index; 16]), ..Node::default() });
             let command = Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() });
-            let stored = encode(Time(1), &command).unwrap();
+            let stored = encode_command(Time(1), &command).unwrap();
             let payload = EntryPayload::Normal(Proposal::stored(stored.into()));
             let entry = Entry { log_id: log_id(1, index.into()), payload };
             fsm.replay(vec![entry], subscribers).await.unwrap();
@@ -450,12 +450,12 @@ mod tests {
         let directory = Scratch::new("given-up");
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
-        let published = Arc::new(Published::new(Applied::default()));
+        let published = Arc::new(PublishedState::new(AppliedState::default()));
         let mut applier = Applier {
             state: State::new(),
             published: Arc::clone(&published),
-            restore: Spool::new(&snapshots),
-            commands: CommandSet::CURRENT,
+            restore_spool: Spool::new(&snapshots),
+            command_set: CommandSet::CURRENT,
         };
         let mut large = State::new();
         // Incompressible data, so that the snapshot needs several chunks.
@@ -464,16 +464,16 @@ mod tests {
         large.apply(1, Time(1), Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
         let mut saved = Vec::new();
         crate::archive::write(&large, &SnapshotHeader::default(), &mut saved).unwrap();
-        let pieces: Vec<RestoreChunk> = restore::split_into_chunks(7, &saved).collect();
-        let mut take = |chunk: &RestoreChunk| {
-            let stored = chunk.stored(Time(1)).unwrap();
-            let is_taken = applier.read(1, &Proposal::stored(stored.into())).unwrap().is_some();
-            (is_taken, applier.restore.is_in_progress())
+        let chunks: Vec<RestoreChunk> = restore::split_into_chunks(7, &saved).collect();
+        let mut apply_chunk = |chunk: &RestoreChunk| {
+            let stored = chunk.encode(Time(1)).unwrap();
+            let is_accepted = applier.decode_entry(1, &Proposal::stored(stored.into())).unwrap().is_some();
+            (is_accepted, applier.restore_spool.is_in_progress())
         };
-        assert_eq!(take(&pieces[0]), (true, true));
-        assert_eq!(take(&RestoreChunk::abort_marker(7)), (false, false));
-        assert_eq!(take(&pieces[1]), (false, false), "the restore was aborted");
-        assert!(pieces.iter().all(|chunk| take(chunk).0));
-        assert_eq!((applier.restore.is_in_progress(), applier.state.node_count()), (false, 1));
+        assert_eq!(apply_chunk(&chunks[0]), (true, true));
+        assert_eq!(apply_chunk(&RestoreChunk::abort_marker(7)), (false, false));
+        assert_eq!(apply_chunk(&chunks[1]), (false, false), "the restore was aborted");
+        assert!(chunks.iter().all(|chunk| apply_chunk(chunk).0));
+        assert_eq!((applier.restore_spool.is_in_progress(), applier.state.node_count()), (false, 1));
     }
 }

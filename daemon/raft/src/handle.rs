@@ -27,12 +27,12 @@ use crate::async_runtime;
 use crate::config::{Config, Limits};
 use crate::data_dir::{DataDir, LockMode};
 use crate::error::{Leader, OpenError, ProposeError, SnapshotError};
-use crate::fsm::{AppliedEntry, Fsm, Published, encode};
+use crate::fsm::{AppliedEntry, Fsm, PublishedState, encode_command};
 use crate::membership::{Configuration, Member, Server, ServerId};
 use crate::node::{NodeRequest, RaftNode};
 use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, Snapshots};
-use crate::space::{Purpose, Size, Space};
+use crate::space::{Size, SpaceMonitor, WritePriority};
 use crate::types::{Proposal, Types};
 use crate::watch::Watcher;
 
@@ -50,14 +50,14 @@ pub struct Raft(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     shared: Arc<NodeShared>,
-    space: Space,
+    space: SpaceMonitor,
     in_flight: Arc<Semaphore>,
     limits: Limits,
-    commands: CommandSet,
+    command_set: CommandSet,
     runtime: Runtime,
     requests: mpsc::Sender<NodeRequest>,
     /// Serializes restores.
-    restoring: tokio::sync::Mutex<()>,
+    restore_lock: tokio::sync::Mutex<()>,
 }
 
 /// A command that is durable and applied.
@@ -71,7 +71,7 @@ pub struct Committed {
 
 /// What was recovered from disk at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryInfo {
     /// The index of the last applied entry.
     pub index: u64,
     /// The index of the snapshot it started from.
@@ -79,7 +79,7 @@ pub struct Recovered {
     /// Entries applied since that snapshot, the entries of the new term among them.
     pub replayed: u64,
     /// Bytes of a torn write that were truncated from the log. Nothing in them had been acknowledged.
-    pub torn: u64,
+    pub torn_bytes: u64,
 }
 
 /// The leadership as this server knows it.
@@ -90,7 +90,7 @@ pub struct Leadership {
     /// The leader.
     pub leader: Option<ServerId>,
     /// Whether this server is the leader and has applied all entries of earlier terms.
-    pub leading: bool,
+    pub is_leader: bool,
 }
 
 string_enum! {
@@ -128,46 +128,47 @@ pub struct Stats {
 impl Raft {
     /// Opens or creates the data directory and starts Raft. On return a single voter is the leader and has applied
     /// everything. One of several voters has applied what it knew to be committed, and does not wait for a leader.
-    pub fn open(config: Config) -> BoxFuture<'static, Result<(Self, Recovered), OpenError>> {
+    pub fn open(config: Config) -> BoxFuture<'static, Result<(Self, RecoveryInfo), OpenError>> {
         Box::pin(async move {
             let (limits, runtime) = (config.limits.clone(), config.runtime.clone());
-            let commands = config.commands;
-            let space = Space::new(Arc::clone(&config.disk), config.directory.clone(), limits.free);
+            let command_set = config.command_set;
+            let space = SpaceMonitor::new(Arc::clone(&config.disk), config.directory.clone(), limits.min_free_bytes);
             let (requests, request_receiver) = mpsc::channel(8);
-            let (ready, started) = oneshot::channel();
-            let (created, opened) = oneshot::channel();
-            let (ended, end) = oneshot::channel();
-            let restoring = tokio::sync::Mutex::default();
-            let in_flight = Arc::new(Semaphore::new((limits.waiting / PERMIT_BYTES).max(1)));
+            let (ready_tx, ready_rx) = oneshot::channel();
+            let (shared_tx, shared_rx) = oneshot::channel();
+            let (on_exit, exit_rx) = oneshot::channel();
+            let restore_lock = tokio::sync::Mutex::default();
+            let in_flight = Arc::new(Semaphore::new((limits.max_in_flight_bytes / PERMIT_BYTES).max(1)));
             if runtime.pool.is_inline() {
                 let (shared, node) = {
                     let (shared, build) = open(&config, request_receiver)?;
                     (shared, build(config))
                 };
-                let node = async_runtime::seeded(runtime.seeds.clone(), node.run(ready));
+                let node = async_runtime::with_seeds(runtime.seeds.clone(), node.run(ready_tx));
                 runtime.tasks.spawn(TaskKind::Background, node);
-                let ended = |_| OpenError::Start("the Raft task was cancelled".to_owned());
-                let recovered = started.await.map_err(ended)??;
-                let inner = Inner { shared, space, in_flight, limits, commands, runtime, requests, restoring };
+                let on_exit = |_| OpenError::Start("the Raft task was cancelled".to_owned());
+                let recovered = ready_rx.await.map_err(on_exit)??;
+                let inner = Inner { shared, space, in_flight, limits, command_set, runtime, requests, restore_lock };
                 return Ok((Self(Arc::new(inner)), recovered));
             }
             let directory = config.directory.clone();
             let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
-                run(config, request_receiver, created, ready);
-                let _ignored = ended.send(());
+                run_raft_thread(config, request_receiver, shared_tx, ready_tx);
+                let _ignored = on_exit.send(());
             });
-            let io_error = |what: &'static str, source| OpenError::Io { what, path: directory.clone(), source };
+            let io_error =
+                |operation: &'static str, source| OpenError::Io { operation, path: directory.clone(), source };
             drop(thread.map_err(|source| io_error("start the raft thread for", source))?);
             let exited_error = || io_error("open", std::io::Error::other("the raft thread exited unexpectedly"));
-            let shared = opened.await.map_err(|_| exited_error())??;
-            let recovered = started.await.map_err(|_| exited_error())??;
+            let shared = shared_rx.await.map_err(|_| exited_error())??;
+            let recovered = ready_rx.await.map_err(|_| exited_error())??;
             // A panic of the Raft thread is fatal to the agent. An orderly exit is not.
             runtime.tasks.spawn(TaskKind::Raft, async move {
-                if end.await.is_ok() {
+                if exit_rx.await.is_ok() {
                     std::future::pending::<()>().await;
                 }
             });
-            let inner = Inner { shared, space, in_flight, limits, commands, runtime, requests, restoring };
+            let inner = Inner { shared, space, in_flight, limits, command_set, runtime, requests, restore_lock };
             Ok((Self(Arc::new(inner)), recovered))
         })
     }
@@ -181,20 +182,20 @@ impl Raft {
     }
 
     /// The newest command set (a numbered group of Raft commands) that this server can apply.
-    pub fn commands(&self) -> CommandSet {
-        self.0.commands
+    pub fn command_set(&self) -> CommandSet {
+        self.0.command_set
     }
 
     /// Writes a command to the log. When this returns it is durable, applied, and its change published.
     pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
-        let proposal = self.proposal(command)?;
+        let proposal = self.build_proposal(command)?;
         metrics::counter!("nomad.raft.apply").increment(1);
         let (started, histogram) = (std::time::Instant::now(), metrics::histogram!("nomad.raft.commitTime"));
         for _ in 0..MAX_ATTEMPTS {
             match self.submit(proposal.clone()).await?.await {
                 // On a busy host the quorum lease occasionally expires. Nothing was written, so retry once a quorum has
                 // responded.
-                Err(ProposeError::NoQuorum) if self.leads() => {
+                Err(ProposeError::NoQuorum) if self.is_leader() => {
                     self.read_barrier().await?;
                 }
                 Err(ProposeError::NoQuorum) => break,
@@ -205,21 +206,21 @@ impl Raft {
     }
 
     /// Validates and encodes a command for the log.
-    fn proposal(&self, command: Command) -> Result<Proposal, ProposeError> {
+    fn build_proposal(&self, command: Command) -> Result<Proposal, ProposeError> {
         let inner = &self.0;
         let now = inner.runtime.clock.now();
         let enabled = inner.shared.published.applied.load().state.command_set();
         // A raise of the command set is logged before the set is used. Servers that cannot apply it halt at that entry.
-        let raises = matches!(command, Command::CommandSetRaise(_));
-        let needed = command.since();
-        if needed > enabled && !raises || needed > inner.commands {
-            return Err(ProposeError::CommandSetNotEnabled { needed, used: enabled });
+        let is_raise = matches!(command, Command::CommandSetRaise(_));
+        let needed = command.required_set();
+        if needed > enabled && !is_raise || needed > inner.command_set {
+            return Err(ProposeError::CommandSetNotEnabled { needed, enabled });
         }
-        inner.space.require_space(Purpose::of(&command), now)?;
+        inner.space.require_space(WritePriority::for_command(&command), now)?;
         let stored =
-            encode(now, &command).map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
-        if stored.len() as u64 > inner.limits.entry {
-            let (size, max) = (Size(stored.len() as u64), Size(inner.limits.entry));
+            encode_command(now, &command).map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
+        if stored.len() as u64 > inner.limits.max_entry_bytes {
+            let (size, max) = (Size(stored.len() as u64), Size(inner.limits.max_entry_bytes));
             return Err(ProposeError::TooLarge { size, max });
         }
         Ok(Proposal::new(stored.into(), now, command))
@@ -231,13 +232,15 @@ impl Raft {
         proposal: Proposal,
     ) -> Result<impl Future<Output = Result<Committed, ProposeError>> + use<>, ProposeError> {
         let inner = &self.0;
-        let units = (1 + proposal.stored.len() / PERMIT_BYTES).min(inner.limits.waiting / PERMIT_BYTES).max(1) as u32;
-        let permit = match Arc::clone(&inner.in_flight).try_acquire_many_owned(units) {
+        let permits = (1 + proposal.stored.len() / PERMIT_BYTES)
+            .min(inner.limits.max_in_flight_bytes / PERMIT_BYTES)
+            .max(1) as u32;
+        let permit = match Arc::clone(&inner.in_flight).try_acquire_many_owned(permits) {
             Ok(permit) => permit,
             Err(_) => {
-                let wait = Arc::clone(&inner.in_flight).acquire_many_owned(units);
-                let waited = tokio::time::timeout(inner.limits.queue_timeout, wait).await;
-                waited.map_err(|_| ProposeError::Busy)?.map_err(|_| ProposeError::Stopped)?
+                let wait = Arc::clone(&inner.in_flight).acquire_many_owned(permits);
+                let acquired = tokio::time::timeout(inner.limits.queue_timeout, wait).await;
+                acquired.map_err(|_| ProposeError::Busy)?.map_err(|_| ProposeError::Stopped)?
             }
         };
         let core = self.core()?;
@@ -246,7 +249,7 @@ impl Raft {
         let shared = Arc::clone(&inner.shared);
         Ok(async move {
             let _permit = permit;
-            sent.map_err(|_| ended(&shared))?;
+            sent.map_err(|_| stopped_error(&shared))?;
             let response = shared.while_leading(response).await.ok_or(ProposeError::Uncertain)?;
             match response {
                 Ok(Ok(ClientWriteResponse { log_id, data, .. })) => {
@@ -254,7 +257,7 @@ impl Raft {
                 }
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Ok(Err(_)) => Err(ProposeError::Uncertain),
-                Err(_) => Err(ended(&shared)),
+                Err(_) => Err(stopped_error(&shared)),
             }
         })
     }
@@ -275,10 +278,10 @@ impl Raft {
         *self.0.shared.published.index.borrow()
     }
     /// The state once the entry at `index` is applied; waits as long as that takes.
-    pub async fn wait_for(&self, index: u64) -> Arc<State> {
+    pub async fn wait_for_index(&self, index: u64) -> Arc<State> {
         let mut applied = self.0.shared.published.index.subscribe();
         // The sender lives as long as this handle, so this returns only once the index is applied.
-        let _ended = applied.wait_for(|applied| *applied >= index).await;
+        let _ignored = applied.wait_for(|applied| *applied >= index).await;
         self.state()
     }
     /// Starts watching keys. To miss no change, watch first, then read the state, then wait.
@@ -291,15 +294,15 @@ impl Raft {
     }
     /// Whether this server is the leader and has applied all entries of earlier terms. False during a leadership
     /// transfer, so that writes wait for the new leader.
-    pub fn leads(&self) -> bool {
-        self.0.shared.leads()
+    pub fn is_leader(&self) -> bool {
+        self.0.shared.is_leader()
     }
     /// The time since the last contact with the leader: zero on the leader, and `NEVER` before the first contact.
     pub fn last_contact(&self) -> Duration {
         self.0.shared.last_contact()
     }
     /// Whether there is a leader that this server is in contact with.
-    pub fn knows_leader(&self) -> bool {
+    pub fn has_leader(&self) -> bool {
         self.leader_in_contact().is_some()
     }
     /// The leader, unless contact was lost. Without a quorum for an election, a server keeps its vote for the old
@@ -328,7 +331,7 @@ impl Raft {
                 Ok(id) => Ok(self.0.shared.published.index_of(id.index())),
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Err(RaftError::APIError(_)) => Err(ProposeError::NotLeader { leader: None }),
-                Err(RaftError::Fatal(_)) => Err(ended(&self.0.shared)),
+                Err(RaftError::Fatal(_)) => Err(stopped_error(&self.0.shared)),
             }
         })
     }
@@ -350,7 +353,7 @@ impl Raft {
         Configuration {
             index: stored.log_id().map_or(0, |id| id.index),
             members: members.collect(),
-            changing: stored.membership().get_joint_config().len() > 1,
+            is_joint: stored.membership().get_joint_config().len() > 1,
         }
     }
 
@@ -358,14 +361,14 @@ impl Raft {
     pub fn stats(&self) -> Stats {
         let shared = &self.0.shared;
         let applied = shared.published.applied.load();
-        let newest = shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
+        let snapshot_log_id = shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
         let mut stats = Stats {
             role: Role::Stopped,
             term: shared.leadership.borrow().term,
-            last_log_term: applied.last.map_or(0, |id| id.leader_id.term),
-            applied_index: applied.last.map_or(0, |id| id.index),
-            last_snapshot_index: newest.map_or(0, |id| id.index),
-            last_snapshot_term: newest.map_or(0, |id| id.leader_id.term),
+            last_log_term: applied.last_log_id.map_or(0, |id| id.leader_id.term),
+            applied_index: applied.last_log_id.map_or(0, |id| id.index),
+            last_snapshot_index: snapshot_log_id.map_or(0, |id| id.index),
+            last_snapshot_term: snapshot_log_id.map_or(0, |id| id.leader_id.term),
             restarts: shared.restarts.load(Ordering::Relaxed),
             ..Stats::default()
         };
@@ -406,7 +409,7 @@ impl Raft {
 
     /// Stops Raft. On return all acknowledged writes are on disk and the data directory is unlocked.
     pub async fn shutdown(&self) {
-        let _ended_already = self.request(|done| NodeRequest::Stop { done }).await;
+        let _already_stopped = self.request(|done| NodeRequest::Stop { done }).await;
     }
 
     async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> NodeRequest) -> Result<T, ProposeError> {
@@ -417,9 +420,9 @@ impl Raft {
 }
 
 /// The error that explains why Raft has stopped.
-fn ended(shared: &NodeShared) -> ProposeError {
+fn stopped_error(shared: &NodeShared) -> ProposeError {
     let Some(core) = shared.core.load_full() else { return ProposeError::clone(&shared.unavailable_reason.load()) };
-    let reason = core.log.failed().borrow().clone();
+    let reason = core.log.watch_failure().borrow().clone();
     ProposeError::Storage { reason: reason.unwrap_or_else(|| "Raft has stopped".into()) }
 }
 
@@ -434,46 +437,48 @@ pub(crate) fn leader_of(forward: ForwardToLeader<Types>) -> Option<Leader> {
 }
 
 /// The Raft thread: opens everything that can fail before openraft starts, then runs the node.
-fn run(
+fn run_raft_thread(
     config: Config,
     requests: mpsc::Receiver<NodeRequest>,
-    created: oneshot::Sender<Result<Arc<NodeShared>, OpenError>>,
-    ready: oneshot::Sender<Result<Recovered, OpenError>>,
+    shared_tx: oneshot::Sender<Result<Arc<NodeShared>, OpenError>>,
+    ready_tx: oneshot::Sender<Result<RecoveryInfo, OpenError>>,
 ) {
     // This runtime drives the connections to other servers, isolated from the agent's other load.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(source) => {
-            let (what, path) = ("start the Raft runtime for", config.directory);
-            return drop(created.send(Err(OpenError::Io { what, path, source })));
+            let (operation, path) = ("start the Raft runtime for", config.directory);
+            return drop(shared_tx.send(Err(OpenError::Io { operation, path, source })));
         }
     };
     let opened = open(&config, requests);
     let (shared, node) = match opened {
         Ok((shared, build)) => (shared, build),
-        Err(error) => return drop(created.send(Err(error))),
+        Err(error) => return drop(shared_tx.send(Err(error))),
     };
     let seeds = config.runtime.seeds.clone();
     let node = node(config);
-    if created.send(Ok(shared)).is_ok() {
-        runtime.block_on(async_runtime::seeded(seeds, node.run(ready)));
+    if shared_tx.send(Ok(shared)).is_ok() {
+        runtime.block_on(async_runtime::with_seeds(seeds, node.run(ready_tx)));
     }
 }
 
-type Build = Box<dyn FnOnce(Config) -> RaftNode>;
+type NodeBuilder = Box<dyn FnOnce(Config) -> RaftNode>;
 
-fn open(config: &Config, requests: mpsc::Receiver<NodeRequest>) -> Result<(Arc<NodeShared>, Build), OpenError> {
-    let io_error = |what| move |source| OpenError::Io { what, path: config.directory.clone(), source };
-    let lock_mode = if config.runtime.pool.is_inline() { LockMode::Unlocked } else { LockMode::Lock };
-    let directory = DataDir::open(&*config.disk, &config.directory, config.fresh_id, lock_mode)?;
-    let (snapshots, newest) = Snapshots::open(Arc::clone(&config.disk), &directory.snapshots, config.commands)?;
-    let (snapshots, published) = (Arc::new(snapshots), Arc::new(Published::new(newest.unwrap_or_default())));
+fn open(config: &Config, requests: mpsc::Receiver<NodeRequest>) -> Result<(Arc<NodeShared>, NodeBuilder), OpenError> {
+    let io_error = |operation| move |source| OpenError::Io { operation, path: config.directory.clone(), source };
+    let lock_mode = if config.runtime.pool.is_inline() { LockMode::Unlocked } else { LockMode::Flock };
+    let directory = DataDir::open(&*config.disk, &config.directory, config.initial_id, lock_mode)?;
+    let (snapshots, newest_snapshot) =
+        Snapshots::open(Arc::clone(&config.disk), &directory.snapshots, config.command_set)?;
+    let (snapshots, published) =
+        (Arc::new(snapshots), Arc::new(PublishedState::new(newest_snapshot.unwrap_or_default())));
     let clock = config.runtime.clock.clone();
     let inline = config.runtime.pool.is_inline();
     let fsm = Fsm::start(Arc::clone(&published), Arc::clone(&snapshots), clock, inline)
         .map_err(io_error("start the apply thread for"))?;
-    let shared = Arc::new(NodeShared::new(config, directory.server, published, snapshots));
-    let for_node = Arc::clone(&shared);
-    let build = move |config| RaftNode::new(config, directory, for_node, fsm, requests);
+    let shared = Arc::new(NodeShared::new(config, directory.server_id, published, snapshots));
+    let node_shared = Arc::clone(&shared);
+    let build = move |config| RaftNode::new(config, directory, node_shared, fsm, requests);
     Ok((shared, Box::new(build)))
 }

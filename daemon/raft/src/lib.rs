@@ -7,7 +7,7 @@
 //! A command set is a numbered group of Raft commands. The cluster enables a newer set only once every server supports
 //! it.
 //!
-//! Outgoing RPCs use [`Peers`], incoming ones arrive at [`Raft::answer`], and snapshots use a separate connection.
+//! Outgoing RPCs use [`Peers`], incoming ones arrive at [`Raft::handle_rpc`], and snapshots use a separate connection.
 //! `members.rs` changes the membership, and `rpc_handler.rs` excludes servers whose data was lost or copied.
 //!
 //! | Thread | Work |
@@ -22,6 +22,8 @@
 pub mod archive;
 mod async_runtime;
 mod check;
+#[cfg(test)]
+mod compat;
 mod config;
 mod data_dir;
 pub mod disk;
@@ -29,8 +31,6 @@ mod error;
 mod frame;
 mod fsm;
 mod handle;
-#[cfg(test)]
-mod kept;
 mod log;
 mod members;
 mod membership;
@@ -55,8 +55,8 @@ pub use config::{Bootstrap, Config, Limits, Timing};
 pub use disk::Durability;
 pub use error::{Leader, MembershipError, OpenError, ProposeError, SnapshotError};
 pub use fsm::AppliedEntry;
-pub use handle::{Committed, Leadership, Raft, Recovered, Role, Stats};
-pub use log::{Checked, LogError, check_segment};
+pub use handle::{Committed, Leadership, Raft, RecoveryInfo, Role, Stats};
+pub use log::{LogError, SegmentStats, check_segment};
 pub use members::PeerHealth;
 pub use membership::{Configuration, Member, Server, ServerId};
 pub use peers::Peers;

@@ -18,7 +18,7 @@ use crate::handle::{Raft, leader_of};
 use crate::membership::{Member, Server, ServerId};
 use crate::network::Peer;
 use crate::types::Types;
-use crate::wire::{ControlMessage, ControlResponse, Refusal, RejectReason};
+use crate::wire::{ControlMessage, ControlResponse, RejectReason, Rejection};
 
 /// The timeout of an identify request.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,20 +43,21 @@ pub struct PeerHealth {
     /// The time since the last contact. `None` if there was none, or if this server is not the leader.
     pub last_contact: Option<Duration>,
     /// The last entry it is known to have.
-    pub matched: u64,
+    pub match_index: u64,
     /// The number of entries that it lacks.
     pub lag: u64,
 }
 
 /// The most up-to-date voter to take over. Ties go to the next id, so that repeated transfers reach every server.
-pub(crate) fn successor(metrics: &RaftMetrics<Types>, me: ServerId) -> Option<ServerId> {
+pub(crate) fn choose_successor(metrics: &RaftMetrics<Types>, local_id: ServerId) -> Option<ServerId> {
     let is_in_contact = |id: &ServerId| {
-        let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(id).copied().flatten());
-        contact.is_some_and(|at| at.into_inner().elapsed() < MAX_CONTACT_AGE)
+        let contact = metrics.heartbeat.as_ref().and_then(|by_server| by_server.get(id).copied().flatten());
+        contact.is_some_and(|instant| instant.into_inner().elapsed() < MAX_CONTACT_AGE)
     };
-    let matched = |id: &ServerId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-    let voters = metrics.membership_config.voter_ids().filter(|id| *id != me && is_in_contact(id));
-    voters.max_by_key(|id| (matched(id), *id > me, Reverse(*id)))
+    let matched =
+        |id: &ServerId| metrics.replication.as_ref().and_then(|by_server| by_server.get(id).copied().flatten());
+    let voters = metrics.membership_config.voter_ids().filter(|id| *id != local_id && is_in_contact(id));
+    voters.max_by_key(|id| (matched(id), *id > local_id, Reverse(*id)))
 }
 
 impl Raft {
@@ -64,13 +65,13 @@ impl Raft {
     /// same list. Repeating it with the same servers does nothing.
     pub fn bootstrap(&self, servers: Vec<(ServerId, Server)>) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
-            let list_error = |reason: String| MembershipError::List { reason };
+            let list_error = |reason: String| MembershipError::InvalidServerList { reason };
             let mut members = BTreeMap::new();
             for (id, server) in servers {
-                for (other, known) in &members {
-                    let known: &Server = known;
-                    if *other == id || known.name == server.name || known.address == server.address {
-                        let (first, second) = (&known.name, &server.name);
+                for (other_id, existing) in &members {
+                    let existing: &Server = existing;
+                    if *other_id == id || existing.name == server.name || existing.address == server.address {
+                        let (first, second) = (&existing.name, &server.name);
                         return Err(list_error(format!("{first} and {second} have the same name, address or id")));
                     }
                 }
@@ -86,11 +87,11 @@ impl Raft {
             match core.raft.initialize(members.clone()).await {
                 Ok(()) => Ok(()),
                 Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
-                    let known = self.configuration().members;
-                    let same = known.iter().map(|member| member.id).eq(members.keys().copied());
+                    let existing = self.configuration().members;
+                    let is_same = existing.iter().map(|member| member.id).eq(members.keys().copied());
                     let names =
-                        || known.iter().map(|member| member.server.name.as_str()).collect::<Vec<_>>().join(", ");
-                    if same { Ok(()) } else { Err(MembershipError::Bootstrapped { servers: names() }) }
+                        || existing.iter().map(|member| member.server.name.as_str()).collect::<Vec<_>>().join(", ");
+                    if is_same { Ok(()) } else { Err(MembershipError::AlreadyBootstrapped { servers: names() }) }
                 }
                 Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                     Err(list_error("this server is missing".into()))
@@ -110,28 +111,29 @@ impl Raft {
             }
             return self.update_address(id, server).await;
         }
-        let conflicting =
-            members.iter().find(|known| known.server.name == server.name || known.server.address == server.address);
-        if let Some(known) = conflicting {
-            let (newcomer, member) = (Box::new(server.clone()), Box::new(known.server.clone()));
-            let error = MembershipError::Known { newcomer, found: id, member, known: known.id };
+        let conflicting = members
+            .iter()
+            .find(|existing| existing.server.name == server.name || existing.server.address == server.address);
+        if let Some(existing) = conflicting {
+            let (joining, member) = (Box::new(server.clone()), Box::new(existing.server.clone()));
+            let error = MembershipError::IdConflict { joining, joining_id: id, member, member_id: existing.id };
             self.peer(id, &server)
-                .notify_excluded(Refusal { why: RejectReason::Removed, text: error.to_string() })
+                .notify_excluded(Rejection { reason: RejectReason::Removed, message: error.to_string() })
                 .await;
             return Err(error);
         }
         self.identify(id, &server).await?;
-        self.shared().forget(id);
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
+        self.shared().clear_acknowledged(id);
+        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
     }
 
     /// Promotes learners to voters. They must have responded recently.
     pub async fn promote(&self, ids: &[ServerId]) -> Result<(), MembershipError> {
         self.require_leader()?;
-        let health = self.health();
+        let health = self.peer_health();
         for id in ids {
-            let peer = health.iter().find(|peer| peer.id == *id).ok_or(MembershipError::Unknown { id: *id })?;
-            if *id != self.id() && peer.last_contact.is_none_or(|since| since > MAX_CONTACT_AGE) {
+            let peer = health.iter().find(|peer| peer.id == *id).ok_or(MembershipError::UnknownServer { id: *id })?;
+            if *id != self.id() && peer.last_contact.is_none_or(|age| age > MAX_CONTACT_AGE) {
                 return Err(MembershipError::Unreachable {
                     name: peer.server.name.clone(),
                     address: peer.server.address.clone(),
@@ -139,7 +141,7 @@ impl Raft {
                 });
             }
         }
-        self.change(ChangeMembers::AddVoterIds(ids.iter().copied().collect()), Retain::Learners).await
+        self.change_membership(ChangeMembers::AddVoterIds(ids.iter().copied().collect()), Retain::Learners).await
     }
 
     /// Demotes voters to learners.
@@ -147,31 +149,31 @@ impl Raft {
         self.require_leader()?;
         let ids: BTreeSet<ServerId> = ids.iter().copied().collect();
         self.require_remaining_voter(&ids)?;
-        self.change(ChangeMembers::RemoveVoters(ids), Retain::Learners).await
+        self.change_membership(ChangeMembers::RemoveVoters(ids), Retain::Learners).await
     }
 
     /// Removes a server and notifies it. A leader that removes itself stays leader until another is elected. Fails if
     /// the remaining reachable voters would have no quorum.
-    pub async fn remove(&self, id: ServerId) -> Result<(), MembershipError> {
+    pub async fn remove_server(&self, id: ServerId) -> Result<(), MembershipError> {
         self.require_leader()?;
         let members = self.configuration().members;
-        let member = members.iter().find(|member| member.id == id).ok_or(MembershipError::Unknown { id })?;
+        let member = members.iter().find(|member| member.id == id).ok_or(MembershipError::UnknownServer { id })?;
         if member.voter {
             let ids = BTreeSet::from([id]);
             self.require_remaining_voter(&ids)?;
             self.require_remaining_quorum(member).await?;
-            self.change(ChangeMembers::RemoveVoters(ids), Retain::Nothing).await?;
+            self.change_membership(ChangeMembers::RemoveVoters(ids), Retain::Nothing).await?;
         } else {
-            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), Retain::Learners).await?;
+            self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), Retain::Learners).await?;
         }
         if id != self.id() {
-            let text = format!(
+            let message = format!(
                 "this server ({}, {id}) was removed from the cluster: it can join again with its current data",
                 member.server.name
             );
-            self.peer(id, &member.server).notify_excluded(Refusal { why: RejectReason::Removed, text }).await;
+            self.peer(id, &member.server).notify_excluded(Rejection { reason: RejectReason::Removed, message }).await;
         }
-        self.shared().forget(id);
+        self.shared().clear_acknowledged(id);
         Ok(())
     }
 
@@ -179,7 +181,7 @@ impl Raft {
     pub async fn update_address(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
         self.require_leader()?;
         let members = self.configuration().members;
-        let member = members.iter().find(|member| member.id == id).ok_or(MembershipError::Unknown { id })?;
+        let member = members.iter().find(|member| member.id == id).ok_or(MembershipError::UnknownServer { id })?;
         if member.server == server {
             return Ok(());
         }
@@ -188,11 +190,11 @@ impl Raft {
             && let Err(error) = self.responds_at_new_address(id, &member.server, &server).await
         {
             self.peer(id, &server)
-                .notify_excluded(Refusal { why: RejectReason::Cloned, text: error.to_string() })
+                .notify_excluded(Rejection { reason: RejectReason::DuplicateId, message: error.to_string() })
                 .await;
             return Err(error);
         }
-        self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
+        self.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
     }
 
     /// Uses a member's new address without a membership change, if it responds there. This lets a leaderless cluster
@@ -201,13 +203,13 @@ impl Raft {
     /// Fails like `update_address`, but excludes no server, because this server's membership may be outdated.
     pub async fn use_discovered_address(&self, id: ServerId, server: Server) -> Result<(), MembershipError> {
         let shared = self.shared();
-        let known = shared.servers.load().get(&id).cloned().ok_or(MembershipError::Unknown { id })?;
-        let is_known = shared.server(id).is_some_and(|found| found.address == server.address);
-        if !is_known && self.responds_at_new_address(id, &known, &server).await? {
-            tracing::info!(name = %server.name, before = %known.address, now = %server.address, "a server has moved");
-            let mut moved = BTreeMap::clone(&shared.moved.load());
-            moved.insert(id, (known, server));
-            shared.moved.store(Arc::new(moved));
+        let configured = shared.servers.load().get(&id).cloned().ok_or(MembershipError::UnknownServer { id })?;
+        let is_current = shared.server(id).is_some_and(|found| found.address == server.address);
+        if !is_current && self.responds_at_new_address(id, &configured, &server).await? {
+            tracing::info!(name = %server.name, before = %configured.address, now = %server.address, "a server has moved");
+            let mut moved = BTreeMap::clone(&shared.discovered_addresses.load());
+            moved.insert(id, (configured, server));
+            shared.discovered_addresses.store(Arc::new(moved));
         }
         Ok(())
     }
@@ -219,14 +221,16 @@ impl Raft {
         previous: &Server,
         current: &Server,
     ) -> Result<bool, MembershipError> {
-        let message = || ControlMessage::Identify { head: self.shared().head(id) };
+        let message = || ControlMessage::Identify { header: self.shared().request_header(id) };
         let request = async |server: &Server| {
-            Peer::fixed(Arc::clone(self.shared()), id, server).send_control(&message(), IDENTIFY_TIMEOUT).await
+            Peer::with_fixed_address(Arc::clone(self.shared()), id, server)
+                .send_control(&message(), IDENTIFY_TIMEOUT)
+                .await
         };
         let (old, new) = tokio::join!(request(previous), request(current));
         let Some(new) = new.ok().filter(|response| response.id == id) else { return Ok(false) };
         if old.is_ok_and(|old| old.id == id && old.instance != new.instance) {
-            return Err(MembershipError::Cloned {
+            return Err(MembershipError::DuplicateId {
                 id,
                 first: previous.address.clone(),
                 second: current.address.clone(),
@@ -236,7 +240,7 @@ impl Raft {
     }
 
     /// Transfers leadership to `to`, or to the most up-to-date voter, and waits for the transfer.
-    pub fn transfer(&self, to: Option<ServerId>) -> BoxFuture<'_, Result<(), MembershipError>> {
+    pub fn transfer_leadership(&self, to: Option<ServerId>) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let core = self.core()?;
             let metrics = core.raft.metrics().borrow_watched().clone();
@@ -245,24 +249,24 @@ impl Raft {
             }
             let to = match to {
                 Some(to) => to,
-                None => successor(&metrics, self.id()).ok_or(MembershipError::TransferFailed {
+                None => choose_successor(&metrics, self.id()).ok_or(MembershipError::TransferFailed {
                     to: "another server".to_owned(),
                     reason: "no other voter has responded recently",
                 })?,
             };
             if !metrics.membership_config.voter_ids().any(|id| id == to) {
-                return Err(MembershipError::Unknown { id: to });
+                return Err(MembershipError::UnknownServer { id: to });
             }
             if to == self.id() {
                 return Ok(());
             }
-            self.shared().hand_over_leadership(&core, to).await.map_err(|_| self.stopped_error())?;
+            self.shared().start_leadership_transfer(&core, to).await.map_err(|_| self.stopped_error())?;
             let wait = core.raft.wait(Some(TRANSFER_TIMEOUT));
-            let moved = wait.metrics(
+            let transferred = wait.metrics(
                 |metrics| metrics.current_leader == Some(to) && metrics.state != ServerState::Leader,
                 "the other server is the leader",
             );
-            moved.await.map(|_| ()).map_err(|_| MembershipError::TransferFailed {
+            transferred.await.map(|_| ()).map_err(|_| MembershipError::TransferFailed {
                 to: self.shared().servers.load().get(&to).map_or_else(|| to.to_string(), |server| server.name.clone()),
                 reason: "it did not win the election; is it reachable from the others, and not far behind?",
             })
@@ -270,21 +274,22 @@ impl Raft {
     }
 
     /// The health of all servers. Only the leader has contact and lag figures.
-    pub fn health(&self) -> Vec<PeerHealth> {
+    pub fn peer_health(&self) -> Vec<PeerHealth> {
         let configuration = self.configuration();
         let metrics = self.core().ok().map(|core| core.raft.metrics().borrow_watched().clone());
         let last = metrics.as_ref().and_then(|metrics| metrics.last_log_index).unwrap_or(0);
-        let leads = metrics.as_ref().is_some_and(|metrics| metrics.state == ServerState::Leader);
-        let me = self.id();
+        let is_leader = metrics.as_ref().is_some_and(|metrics| metrics.state == ServerState::Leader);
+        let local_id = self.id();
         let health = configuration.members.into_iter().map(|member| {
             let id = member.id;
-            let leader_metrics = metrics.as_ref().filter(|_| leads);
+            let leader_metrics = metrics.as_ref().filter(|_| is_leader);
             let contact = leader_metrics.and_then(|metrics| metrics.heartbeat.as_ref()?.get(&id).copied().flatten());
-            let matched = leader_metrics.and_then(|metrics| metrics.replication.as_ref()?.get(&id).copied().flatten());
-            let (last_contact, matched) = if leads && id == me {
+            let match_index =
+                leader_metrics.and_then(|metrics| metrics.replication.as_ref()?.get(&id).copied().flatten());
+            let (last_contact, match_index) = if is_leader && id == local_id {
                 (Some(Duration::ZERO), last)
             } else {
-                (contact.map(|at| at.into_inner().elapsed()), matched.map_or(0, |id| id.index))
+                (contact.map(|instant| instant.into_inner().elapsed()), match_index.map_or(0, |id| id.index))
             };
             PeerHealth {
                 id,
@@ -292,61 +297,61 @@ impl Raft {
                 voter: member.voter,
                 leader: member.leader,
                 last_contact,
-                matched,
-                lag: if leads { last.saturating_sub(matched) } else { 0 },
+                match_index,
+                lag: if is_leader { last.saturating_sub(match_index) } else { 0 },
             }
         });
         health.collect()
     }
 
     /// Why this server is excluded from Raft (lost disk, copied directory, or removal), as a message for the operator.
-    pub fn refused(&self) -> Option<Arc<str>> {
-        self.shared().refusal().map(|(_, text)| text)
+    pub fn exclusion_reason(&self) -> Option<Arc<str>> {
+        self.shared().exclusion_reason().map(|(_, text)| text)
     }
 
     /// Why this server is currently not participating: its log is unusable or it is excluded. It then knows no leader,
     /// although the other servers may have one.
-    pub fn out(&self) -> Option<Arc<str>> {
+    pub fn unavailable_reason(&self) -> Option<Arc<str>> {
         match self.core() {
-            Ok(_) => self.refused(),
+            Ok(_) => self.exclusion_reason(),
             Err(ProposeError::Storage { reason }) => Some(format!("its log cannot be used: {reason}").into()),
             Err(error) => Some(error.to_string().into()),
         }
     }
 
     /// Waits until this server has been removed or otherwise excluded.
-    pub async fn until_removed(&self) {
-        let mut refused = self.shared().refused.subscribe();
+    pub async fn wait_until_removed(&self) {
+        let mut exclusion = self.shared().exclusion.subscribe();
         // The sender lives as long as this handle.
-        drop(refused.wait_for(Option::is_some).await);
+        drop(exclusion.wait_for(Option::is_some).await);
     }
 
     fn peer(&self, id: ServerId, server: &Server) -> Peer {
-        Peer::fixed(Arc::clone(self.shared()), id, server)
+        Peer::with_fixed_address(Arc::clone(self.shared()), id, server)
     }
 
     /// Asks a server to identify itself, and fails if it is the wrong server or is excluded.
-    async fn identify(&self, id: ServerId, server: &Server) -> Result<ControlResponse, MembershipError> {
-        let message = ControlMessage::Identify { head: self.shared().head(id) };
+    async fn identify(&self, expected: ServerId, server: &Server) -> Result<ControlResponse, MembershipError> {
+        let message = ControlMessage::Identify { header: self.shared().request_header(expected) };
         let Server { name, address } = server.clone();
-        let response = self.peer(id, server).send_control(&message, IDENTIFY_TIMEOUT).await.map_err(|error| {
+        let response = self.peer(expected, server).send_control(&message, IDENTIFY_TIMEOUT).await.map_err(|error| {
             MembershipError::Unreachable {
                 name: name.clone(),
                 address: address.clone(),
                 reason: nomadd_text::error_chain(&error),
             }
         })?;
-        if response.id != id {
-            return Err(MembershipError::WrongServer { address, found: response.id, id });
+        if response.id != expected {
+            return Err(MembershipError::WrongServer { address, found: response.id, expected });
         }
-        match &response.refused {
-            Some(reason) => Err(MembershipError::Refused { name, reason: reason.clone() }),
+        match &response.exclusion {
+            Some(reason) => Err(MembershipError::Excluded { name, reason: reason.clone() }),
             None => Ok(response),
         }
     }
 
     /// Makes a membership change, waiting for one that is in progress.
-    fn change(
+    fn change_membership(
         &self,
         changes: ChangeMembers<ServerId, Server>,
         retain: Retain,
@@ -380,7 +385,7 @@ impl Raft {
                         tokio::time::sleep(Duration::from_millis(20)).await;
                     }
                     ClientWriteError::ChangeMembershipError(ChangeMembershipError::LearnerNotFound(missing)) => {
-                        return Err(MembershipError::Unknown { id: missing.node_id });
+                        return Err(MembershipError::UnknownServer { id: missing.node_id });
                     }
                     ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
                         return Err(MembershipError::Busy);
@@ -396,7 +401,7 @@ impl Raft {
 
     fn require_leader(&self) -> Result<(), MembershipError> {
         let core = self.core()?;
-        if crate::rpc_handler::leads(&core) { Ok(()) } else { Err(self.not_leader_error()) }
+        if crate::rpc_handler::is_leader(&core) { Ok(()) } else { Err(self.not_leader_error()) }
     }
     fn not_leader_error(&self) -> MembershipError {
         let leader = self.leadership().borrow().leader;
@@ -409,7 +414,7 @@ impl Raft {
     fn require_remaining_voter(&self, ids: &BTreeSet<ServerId>) -> Result<(), MembershipError> {
         let members = self.configuration().members;
         match ids.iter().find(|id| !members.iter().any(|member| member.id == **id)) {
-            Some(id) => Err(MembershipError::Unknown { id: *id }),
+            Some(id) => Err(MembershipError::UnknownServer { id: *id }),
             None if members.iter().any(|member| member.voter && !ids.contains(&member.id)) => Ok(()),
             None => Err(MembershipError::LastVoter { id: ids.first().copied().unwrap_or_default() }),
         }
@@ -420,17 +425,17 @@ impl Raft {
         let deadline = tokio::time::Instant::now() + MAX_CONTACT_AGE;
         loop {
             self.require_leader()?;
-            let others = self.health().into_iter().filter(|peer| peer.voter && peer.id != removed.id);
-            let is_reachable = |peer: &PeerHealth| peer.last_contact.is_some_and(|since| since <= MAX_CONTACT_AGE);
-            let (reachable, silent): (Vec<_>, Vec<_>) = others.partition(is_reachable);
-            if reachable.len() > silent.len() {
+            let others = self.peer_health().into_iter().filter(|peer| peer.voter && peer.id != removed.id);
+            let is_reachable = |peer: &PeerHealth| peer.last_contact.is_some_and(|age| age <= MAX_CONTACT_AGE);
+            let (reachable, unreachable): (Vec<_>, Vec<_>) = others.partition(is_reachable);
+            if reachable.len() > unreachable.len() {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {
-                let silent: Vec<_> = silent.into_iter().map(|peer| peer.server.name).collect();
+                let unreachable: Vec<_> = unreachable.into_iter().map(|peer| peer.server.name).collect();
                 return Err(MembershipError::QuorumRequired {
                     name: removed.server.name.clone(),
-                    silent: silent.join(", "),
+                    unreachable: unreachable.join(", "),
                 });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -438,7 +443,7 @@ impl Raft {
     }
     fn stopped_error(&self) -> MembershipError {
         let reason: Arc<str> = "Raft has stopped".into();
-        MembershipError::Refuse(self.core().err().unwrap_or(ProposeError::Storage { reason }))
+        MembershipError::Propose(self.core().err().unwrap_or(ProposeError::Storage { reason }))
     }
 }
 

@@ -53,7 +53,7 @@ pub struct Configuration {
     /// Every server, by id.
     pub members: Vec<Member>,
     /// Whether the cluster is in joint consensus, in which the old and the new voters each need a quorum.
-    pub changing: bool,
+    pub is_joint: bool,
 }
 
 /// The stored form of a membership. It has more than one voter set only during joint consensus.
@@ -76,7 +76,7 @@ impl From<&Membership> for StoredServers {
 
 impl StoredServers {
     /// Converts to openraft's membership. Fails if a voter is not among the servers.
-    pub(crate) fn membership(self) -> Result<Membership, String> {
+    pub(crate) fn into_membership(self) -> Result<Membership, String> {
         if self.voters.is_empty() && self.servers.is_empty() {
             return Ok(Membership::default());
         }
@@ -85,7 +85,7 @@ impl StoredServers {
 }
 
 /// Whether `id` is the only voter, in which case everything in its log is committed.
-pub(crate) fn only_voter(membership: &Membership, id: ServerId) -> bool {
+pub(crate) fn is_sole_voter(membership: &Membership, id: ServerId) -> bool {
     let mut voters = membership.voter_ids();
     voters.next() == Some(id) && voters.next().is_none()
 }

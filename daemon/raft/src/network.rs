@@ -28,12 +28,12 @@ use crate::shared::NodeShared;
 use crate::snapshots::SnapshotFile;
 use crate::types::{LogId, Types, Vote};
 use crate::wire::{
-    self, AppendHead, AppendResponse, ControlMessage, ControlResponse, Refusal, RejectReason, Reply, WireVoteRequest,
-    WireVoteResponse,
+    self, AppendHeader, AppendResponse, ControlMessage, ControlResponse, RejectReason, Rejection, Reply,
+    WireVoteRequest, WireVoteResponse,
 };
 
 /// The number of appends in flight to one server. More would give smaller batches, not more throughput.
-const WINDOW: usize = 4;
+const MAX_APPENDS_IN_FLIGHT: usize = 4;
 /// The timeout of an append. Heartbeats have openraft's own, shorter timeout.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Extra time per MiB of an append. A large entry is sent in one message, and would otherwise never arrive over a slow
@@ -52,7 +52,7 @@ pub(crate) struct Peer {
     /// The address when openraft created this client. Unless `has_fixed_address` is set, the latest address is looked
     /// up for each request.
     server: Server,
-    fixed: bool,
+    has_fixed_address: bool,
 }
 
 /// A failed request to another server.
@@ -85,14 +85,14 @@ pub(crate) enum PeerError {
         name: String,
     },
     /// The peer rejected the request.
-    #[error("server {name} ({id}) refuses: {text}")]
-    Refused {
+    #[error("server {name} ({id}) refuses: {reason}")]
+    Rejected {
         /// The peer's id.
         id: ServerId,
         /// Its name.
         name: String,
         /// The peer's reason.
-        text: String,
+        reason: String,
     },
     /// The peer's log has lost entries that it had acknowledged.
     #[error(
@@ -100,7 +100,7 @@ pub(crate) enum PeerError {
          old copy; remove it from the cluster (operator raft remove-peer), stop its agent, move DATA_DIR/server/raft \
          away there, and start it with the address of another server in server_join: it joins as a new server"
     )]
-    Reverted {
+    LogReverted {
         /// The peer's id.
         id: ServerId,
         /// Its name.
@@ -111,7 +111,7 @@ pub(crate) enum PeerError {
 impl PeerError {
     fn to_openraft_error(&self) -> RPCError<Types> {
         match self {
-            Self::Rpc { source, .. } if source.may_have_happened() => RPCError::Network(NetworkError::new(self)),
+            Self::Rpc { source, .. } if source.may_have_taken_effect() => RPCError::Network(NetworkError::new(self)),
             Self::TimedOut { .. } => RPCError::Network(NetworkError::new(self)),
             _ => RPCError::Unreachable(Unreachable::new(self)),
         }
@@ -120,15 +120,15 @@ impl PeerError {
 
 impl Peer {
     pub(crate) fn new(shared: Arc<NodeShared>, id: ServerId, server: Server) -> Self {
-        Self { shared, id, server, fixed: false }
+        Self { shared, id, server, has_fixed_address: false }
     }
     /// A client for the server at exactly this address, regardless of the membership.
-    pub(crate) fn fixed(shared: Arc<NodeShared>, id: ServerId, server: &Server) -> Self {
-        Self { shared, id, server: server.clone(), fixed: true }
+    pub(crate) fn with_fixed_address(shared: Arc<NodeShared>, id: ServerId, server: &Server) -> Self {
+        Self { shared, id, server: server.clone(), has_fixed_address: true }
     }
 
     fn server(&self) -> Server {
-        if self.fixed {
+        if self.has_fixed_address {
             return self.server.clone();
         }
         self.shared.server(self.id).unwrap_or_else(|| self.server.clone())
@@ -137,7 +137,7 @@ impl Peer {
     fn connection(&self, bulk: bool) -> Result<Arc<dyn Connection>, PeerError> {
         let server = self.server();
         match &self.shared.peers {
-            Some(peers) => Ok(peers.to(&server, bulk)),
+            Some(peers) => Ok(peers.connection(&server, bulk)),
             None => Err(PeerError::NoNetwork { id: self.id, address: server.address }),
         }
     }
@@ -147,20 +147,20 @@ impl Peer {
         &self,
         method: Method,
         request: Vec<u8>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<A, PeerError> {
         let (id, name) = (self.id, || self.server().name);
         let connection = self.connection(method == Method::RaftSnapshot)?;
-        let response = tokio::time::timeout(limit, connection.call(method, request)).await;
+        let response = tokio::time::timeout(timeout, connection.call(method, request)).await;
         let rpc_error = |source| PeerError::Rpc { id, name: name(), source };
         let response = response.map_err(|_| PeerError::TimedOut { id, name: name() })?.map_err(rpc_error)?;
         match nomadd_rpc::decode::<Reply<A>>(&response).map_err(|error| rpc_error(error.into()))? {
-            Reply::Yes(response) => Ok(response),
-            Reply::No(Refusal { why, text }) => {
-                if matches!(why, RejectReason::Removed | RejectReason::Lost | RejectReason::Cloned) {
-                    self.shared.exclude(why, &text);
+            Reply::Accepted(response) => Ok(response),
+            Reply::Rejected(Rejection { reason, message }) => {
+                if matches!(reason, RejectReason::Removed | RejectReason::LostLog | RejectReason::DuplicateId) {
+                    self.shared.exclude(reason, &message);
                 }
-                Err(PeerError::Refused { id, name: name(), text })
+                Err(PeerError::Rejected { id, name: name(), reason: message })
             }
         }
     }
@@ -175,10 +175,10 @@ impl Peer {
         let term = vote.leader_id.term;
         let acknowledged = self.shared.acknowledged(self.id, term);
         let last = entries.last().map_or(prev_log_id, |entry| Some(entry.log_id));
-        let head = AppendHead {
-            head: self.shared.head(self.id),
+        let head = AppendHeader {
+            header: self.shared.request_header(self.id),
             stream,
-            place: sequence,
+            sequence,
             vote: (&vote).into(),
             previous: wire::wire_id(prev_log_id),
             committed: wire::wire_id(leader_commit),
@@ -187,11 +187,11 @@ impl Peer {
         drop(entries);
         let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
         let request = request.map_err(rpc_error)?;
-        let limit = APPEND_TIMEOUT + APPEND_TIMEOUT_PER_MIB * (request.len() >> 20) as u32;
-        let response = self.request(Method::RaftAppend, request, limit).await;
+        let timeout = APPEND_TIMEOUT + APPEND_TIMEOUT_PER_MIB * (request.len() >> 20) as u32;
+        let response = self.request(Method::RaftAppend, request, timeout).await;
         match response.map_err(|error| error.to_openraft_error())? {
-            AppendResponse::Done => {
-                self.shared.acknowledge(self.id, term, last);
+            AppendResponse::Success => {
+                self.shared.record_acknowledged(self.id, term, last);
                 Ok(Ok(last))
             }
             AppendResponse::Conflict => {
@@ -200,13 +200,13 @@ impl Peer {
                     return Err(rpc_error(RpcError::Refused("it reported a conflict before the first entry".into())));
                 };
                 if Some(previous) <= acknowledged {
-                    let error = PeerError::Reverted { id: self.id, name: self.server().name };
+                    let error = PeerError::LogReverted { id: self.id, name: self.server().name };
                     tracing::error!(%error, "excluding a server from Raft");
                     let text = "this server's log has lost entries that it had acknowledged: its disk was lost, or its \
                          data directory was replaced by an old copy; remove it from the cluster (operator raft \
                          remove-peer), stop its agent, move DATA_DIR/server/raft away, and start it with the address \
                          of another server in server_join: it joins as a new server";
-                    self.notify_excluded(Refusal { why: RejectReason::Lost, text: text.to_owned() }).await;
+                    self.notify_excluded(Rejection { reason: RejectReason::LostLog, message: text.to_owned() }).await;
                     return Err(error.to_openraft_error());
                 }
                 if sequence > 0 || Some(previous) <= self.shared.acknowledged(self.id, term) {
@@ -217,7 +217,7 @@ impl Peer {
                 }
                 Ok(Err(StreamAppendError::Conflict(previous)))
             }
-            AppendResponse::Newer(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+            AppendResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
         }
     }
 
@@ -225,10 +225,10 @@ impl Peer {
         &self,
         method: Method,
         request: VoteRequest<Types>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let wire_request = WireVoteRequest {
-            head: self.shared.head(self.id),
+            header: self.shared.request_header(self.id),
             vote: (&request.vote).into(),
             last: wire::wire_id(request.last_log_id),
             transfer: request.leadership_transfer,
@@ -236,7 +236,7 @@ impl Peer {
         let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
         let request = encode(&wire_request).map_err(|error| rpc_error(error.into()))?;
         let response: WireVoteResponse =
-            self.request(method, request, limit).await.map_err(|error| error.to_openraft_error())?;
+            self.request(method, request, timeout).await.map_err(|error| error.to_openraft_error())?;
         let vote: Vote = response.vote.into();
         Ok(VoteResponse::new(vote, wire::from_wire_id(response.last), response.granted))
     }
@@ -245,16 +245,16 @@ impl Peer {
     pub(crate) async fn send_control(
         &self,
         message: &ControlMessage,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<ControlResponse, PeerError> {
         let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source };
         let request = encode(message).map_err(|error| rpc_error(error.into()))?;
-        self.request(Method::RaftTransfer, request, limit).await
+        self.request(Method::RaftControl, request, timeout).await
     }
 
     /// Notifies a server that it is excluded, on a best-effort basis.
-    pub(crate) async fn notify_excluded(&self, refusal: Refusal) {
-        let message = ControlMessage::Exclude { head: self.shared.head(self.id), refusal };
+    pub(crate) async fn notify_excluded(&self, rejection: Rejection) {
+        let message = ControlMessage::Exclude { header: self.shared.request_header(self.id), rejection };
         if let Err(error) = self.send_control(&message, Duration::from_secs(2)).await {
             tracing::debug!(error = &error as &dyn std::error::Error, "cannot notify a server that it is excluded");
         }
@@ -287,12 +287,12 @@ impl RaftNetworkV2<Types> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let stream = self.shared.streams.fetch_add(1, Ordering::Relaxed) + 1;
+        let stream = self.shared.stream_counter.fetch_add(1, Ordering::Relaxed) + 1;
         let peer = &*self;
         let responses = input
             .enumerate()
             .map(move |(sequence, request)| peer.append((stream, sequence as u64), request))
-            .buffered(WINDOW);
+            .buffered(MAX_APPENDS_IN_FLIGHT);
         let responses: BoxStream<'s, _> = Box::pin(responses);
         Box::pin(std::future::ready(Ok(responses)))
     }
@@ -331,14 +331,14 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let message = ControlMessage::TransferLeader {
-            head: self.shared.head(self.id),
+            header: self.shared.request_header(self.id),
             vote: request.from_leader().into(),
             to: *request.to_node_id(),
             last: wire::wire_id(request.last_log_id().copied()),
         };
         let response =
             self.send_control(&message, option.hard_ttl()).await.map_err(|error| error.to_openraft_error())?;
-        Ok(match response.reason {
+        Ok(match response.transfer_error {
             None => Ok(()),
             Some(reason) => {
                 tracing::warn!(%reason, server = %response.name, "the leadership transfer failed");

@@ -7,7 +7,7 @@
 //! log writer thread, the apply thread, and separate threads for snapshots.
 
 mod compact;
-mod lead;
+mod leadership;
 mod start;
 
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::{OpenError, ProposeError, SnapshotError};
 use crate::fsm::Fsm;
-use crate::handle::Recovered;
-use crate::log::{Synced, Writer};
+use crate::handle::RecoveryInfo;
+use crate::log::{LastSynced, WriterHandle};
 use crate::shared::{Core, NodeShared};
 use crate::types::LogId;
 
@@ -60,11 +60,11 @@ pub(crate) struct RaftNode {
     appended_at_snapshot: u64,
     compacting: Arc<AtomicBool>,
     /// The durable end of the log.
-    synced: Synced,
+    synced: LastSynced,
     /// Whether this server has appeared in the membership.
-    member: bool,
+    is_member: bool,
     /// Whether `peers.json` has just been applied.
-    recovered: bool,
+    peers_file_applied: bool,
     /// The entry that started an unfinished joint configuration, and when that was noticed.
     joint_config_since: Option<(Option<LogId>, Instant)>,
     /// When this server last transferred leadership for lack of disk space, and when it last led with too little space.
@@ -75,9 +75,9 @@ pub(crate) struct RaftNode {
 
 struct Running {
     core: Arc<Core>,
-    writer: Writer,
+    writer: WriterHandle,
     /// Closes when openraft has dropped the state machine.
-    applying: mpsc::Receiver<()>,
+    fsm_dropped: mpsc::Receiver<()>,
 }
 
 impl RaftNode {
@@ -96,9 +96,9 @@ impl RaftNode {
             requests,
             appended_at_snapshot: 0,
             compacting: Arc::default(),
-            synced: Synced::default(),
-            member: false,
-            recovered: false,
+            synced: LastSynced::default(),
+            is_member: false,
+            peers_file_applied: false,
             joint_config_since: None,
             low_space_transfer: None,
             role: None,
@@ -106,7 +106,7 @@ impl RaftNode {
     }
 
     /// Runs until a stop request arrives or all handles are dropped.
-    pub(crate) async fn run(mut self, ready: oneshot::Sender<Result<Recovered, OpenError>>) {
+    pub(crate) async fn run(mut self, ready: oneshot::Sender<Result<RecoveryInfo, OpenError>>) {
         let mut running = match self.start(true).await {
             Ok((running, recovered)) => {
                 if ready.send(Ok(recovered)).is_err() {
@@ -123,23 +123,23 @@ impl RaftNode {
         let mut backoff =
             Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF).with_jitter(&self.config.runtime.seeds, 0.25);
         loop {
-            let request = match &running {
+            let event = match &running {
                 Some(active) => self.supervise(active).await,
                 None => match tokio::time::timeout(backoff.next_delay(), self.requests.recv()).await {
-                    Ok(request) => Event::NodeRequest(request),
-                    Err(_) => Event::Retry,
+                    Ok(event) => NodeEvent::NodeRequest(event),
+                    Err(_) => NodeEvent::Retry,
                 },
             };
-            match request {
-                Event::NodeRequest(None) => {
+            match event {
+                NodeEvent::NodeRequest(None) => {
                     if let Some(active) = running.take() {
                         self.stop(active).await;
                     }
                     return;
                 }
-                Event::NodeRequest(Some(NodeRequest::Stop { done })) => {
+                NodeEvent::NodeRequest(Some(NodeRequest::Stop { done })) => {
                     if let Some(active) = &running {
-                        self.hand_over_leadership(&active.core).await;
+                        self.transfer_leadership(&active.core).await;
                     }
                     self.shared.unavailable_reason.store(Arc::new(ProposeError::Stopped));
                     if let Some(active) = running.take() {
@@ -147,40 +147,40 @@ impl RaftNode {
                     }
                     self.shared.published.watchers.wake_all();
                     drop(self);
-                    let _gone = done.send(());
+                    let _ignored = done.send(());
                     return;
                 }
-                Event::NodeRequest(Some(NodeRequest::Snapshot { done })) => {
-                    let started = running.as_ref().map_or(0, |active| active.core.log.appended());
-                    let created = self.snapshot().await;
+                NodeEvent::NodeRequest(Some(NodeRequest::Snapshot { done })) => {
+                    let appended_bytes = running.as_ref().map_or(0, |active| active.core.log.appended_bytes());
+                    let created = self.write_snapshot().await;
                     if let (Ok(_), Some(active)) = (&created, &running) {
-                        self.appended_at_snapshot = started;
+                        self.appended_at_snapshot = appended_bytes;
                         self.after_snapshot(&active.core).await;
                     }
-                    let _gone = done.send(created);
+                    let _ignored = done.send(created);
                 }
-                Event::NodeRequest(Some(NodeRequest::Restore { state, done })) => {
-                    let _gone = match running.take() {
+                NodeEvent::NodeRequest(Some(NodeRequest::Restore { state, done })) => {
+                    let _ignored = match running.take() {
                         Some(active) => {
                             let (result, active) = self.restore(active, *state).await;
                             running = active;
                             done.send(result)
                         }
-                        None => done.send(Err(SnapshotError::Refused(ProposeError::clone(
+                        None => done.send(Err(SnapshotError::Propose(ProposeError::clone(
                             &self.shared.unavailable_reason.load(),
                         )))),
                     };
                 }
-                Event::Failed(reason) => {
+                NodeEvent::Failed(reason) => {
                     tracing::error!(%reason, "the log cannot be written: reopening it");
                     if let Some(active) = running.take() {
-                        self.fail(reason);
+                        self.mark_unavailable(reason);
                         self.stop(active).await;
                     }
                     backoff.reset();
                 }
-                Event::Retry => {
-                    if self.shared.published.halted.get().is_some() {
+                NodeEvent::Retry => {
+                    if self.shared.published.halt_reason.get().is_some() {
                         continue;
                     }
                     match self.start(false).await {
@@ -192,7 +192,7 @@ impl RaftNode {
                         }
                         Err(error) => {
                             tracing::error!(error = &error as &dyn std::error::Error, "cannot reopen the log");
-                            self.fail(error_chain(&error).into());
+                            self.mark_unavailable(error_chain(&error).into());
                         }
                     }
                 }
@@ -201,50 +201,50 @@ impl RaftNode {
     }
 
     /// Rejects writes with this reason until the next start.
-    fn fail(&self, reason: Arc<str>) {
+    fn mark_unavailable(&self, reason: Arc<str>) {
         self.shared.unavailable_reason.store(Arc::new(ProposeError::Storage { reason }));
         self.shared.core.store(None);
     }
 
     /// Waits for a request or a failure, handling leadership changes and snapshots meanwhile.
-    async fn supervise(&mut self, active: &Running) -> Event {
-        let mut failed = active.core.log.failed();
+    async fn supervise(&mut self, active: &Running) -> NodeEvent {
+        let mut log_failure = active.core.log.watch_failure();
         let mut metrics = active.core.raft.server_metrics();
         let mut applied = self.shared.published.index.subscribe();
-        let mut refused = self.shared.refused.subscribe();
-        let mut snapshot_check = Instant::now() + self.interval();
+        let mut exclusion = self.shared.exclusion.subscribe();
+        let mut snapshot_check = Instant::now() + self.next_snapshot_interval();
         let (mut idle_check, mut appended, mut attempted_at) =
-            (Instant::now() + IDLE_INTERVAL, active.core.log.appended(), 0);
+            (Instant::now() + IDLE_INTERVAL, active.core.log.appended_bytes(), 0);
         loop {
             // Leadership is published only once all entries of earlier terms are applied.
             let (awaits_apply, leads_other_voters) = self.publish_leadership(&active.core);
             tokio::select! {
-                request = self.requests.recv() => return Event::NodeRequest(request),
-                reason = wait_for_log_failure(&mut failed) => return Event::Failed(reason),
+                request = self.requests.recv() => return NodeEvent::NodeRequest(request),
+                reason = wait_for_log_failure(&mut log_failure) => return NodeEvent::Failed(reason),
                 changed = metrics.changed() => if changed.is_err() {
-                    let reason = match self.shared.published.halted.get() {
+                    let reason = match self.shared.published.halt_reason.get() {
                         Some(reason) => Arc::clone(reason),
                         None => "Raft has stopped".into(),
                     };
-                    return Event::Failed(reason);
+                    return NodeEvent::Failed(reason);
                 },
                 _ = applied.changed(), if awaits_apply => {}
-                _ = refused.changed() => {}
+                _ = exclusion.changed() => {}
                 () = tokio::time::sleep(POLL_INTERVAL), if leads_other_voters => {}
                 () = tokio::time::sleep_until(snapshot_check) => {
-                    snapshot_check = Instant::now() + self.interval();
-                    if self.is_due(0) {
+                    snapshot_check = Instant::now() + self.next_snapshot_interval();
+                    if self.is_snapshot_due(0) {
                         self.compact(&active.core);
                     }
                 }
                 () = tokio::time::sleep_until(idle_check) => {
-                    let before = std::mem::replace(&mut appended, active.core.log.appended());
+                    let before = std::mem::replace(&mut appended, active.core.log.appended_bytes());
                     idle_check = Instant::now() + IDLE_INTERVAL;
                     // A few large entries take as long to replay as many small ones.
                     let exceeds_byte_limit = appended.saturating_sub(self.appended_at_snapshot) >= self.config.limits.snapshot_bytes;
                     // A failed snapshot is retried at the regular interval.
-                    if appended - before < IDLE_BYTES && (exceeds_byte_limit || self.is_due(attempted_at)) {
-                        attempted_at = self.shared.published.count();
+                    if appended - before < IDLE_BYTES && (exceeds_byte_limit || self.is_snapshot_due(attempted_at)) {
+                        attempted_at = self.shared.published.applied_count();
                         self.compact(&active.core);
                     }
                     if leads_other_voters {
@@ -254,7 +254,7 @@ impl RaftNode {
                 () = self.shared.growth_notify.notified() => {
                     let size = self.shared.snapshots.newest().map_or(0, |file| file.size);
                     let limit = self.config.limits.snapshot_bytes.max(size.saturating_mul(8));
-                    if active.core.log.appended().saturating_sub(self.appended_at_snapshot) >= limit {
+                    if active.core.log.appended_bytes().saturating_sub(self.appended_at_snapshot) >= limit {
                         self.compact(&active.core);
                     }
                 }
@@ -263,24 +263,24 @@ impl RaftNode {
     }
 
     /// Whether the entries since the last snapshot, and since entry `from`, reach the snapshot threshold.
-    fn is_due(&self, from: u64) -> bool {
-        let since = self.shared.snapshots.newest().map_or(0, |file| file.index()).max(from);
-        self.shared.published.count().saturating_sub(since) >= self.config.limits.snapshot_threshold
+    fn is_snapshot_due(&self, from: u64) -> bool {
+        let baseline = self.shared.snapshots.newest().map_or(0, |file| file.index()).max(from);
+        self.shared.published.applied_count().saturating_sub(baseline) >= self.config.limits.snapshot_threshold
     }
 
-    fn interval(&self) -> Duration {
+    fn next_snapshot_interval(&self) -> Duration {
         let interval = self.config.limits.snapshot_interval;
         interval + self.config.runtime.seeds.jitter(interval / 8)
     }
 }
 
 /// Resolves with the reason once the log has failed, even if it failed earlier.
-async fn wait_for_log_failure(failed: &mut watch::Receiver<Option<Arc<str>>>) -> Arc<str> {
-    let reason = failed.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+async fn wait_for_log_failure(log_failure: &mut watch::Receiver<Option<Arc<str>>>) -> Arc<str> {
+    let reason = log_failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
     reason.unwrap_or_else(|| "the log writer has exited".into())
 }
 
-enum Event {
+enum NodeEvent {
     NodeRequest(Option<NodeRequest>),
     Failed(Arc<str>),
     Retry,

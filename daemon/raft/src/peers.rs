@@ -11,5 +11,5 @@ use crate::membership::Server;
 pub trait Peers: Send + Sync + Debug {
     /// The connection to a server. `bulk` selects the one for snapshots, which must use a separate socket. The Raft
     /// thread drives both.
-    fn to(&self, server: &Server, bulk: bool) -> Arc<dyn Connection>;
+    fn connection(&self, server: &Server, bulk: bool) -> Arc<dyn Connection>;
 }

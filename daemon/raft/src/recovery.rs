@@ -15,18 +15,18 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::DataDir;
-use crate::disk::{Disk, Open, read_all, write_atomic};
+use crate::disk::{Disk, OpenMode, read_all, write_atomic};
 use crate::error::OpenError;
 use crate::membership::{Server, ServerId, StoredServers};
 use crate::types::{Entry, LogId, Membership, StoredMembership, log_id};
 
-const FILE: &str = "peers.json";
-const APPLIED: &str = "peers.applied.json";
+const PEERS_FILE: &str = "peers.json";
+const APPLIED_FILE: &str = "peers.applied.json";
 const RECOVERED_FILE: &str = "recovered.json";
 /// The size limit of `peers.json`, in bytes.
 const MAX_FILE_SIZE: usize = 1 << 20;
 #[derive(Deserialize)]
-struct Listed {
+struct PeerEntry {
     id: String,
     address: String,
     #[serde(default)]
@@ -34,58 +34,58 @@ struct Listed {
 }
 
 /// Parses and validates `peers.json`.
-fn read(bytes: &[u8], me: ServerId) -> Result<BTreeMap<ServerId, (String, bool)>, String> {
+fn parse_peers(bytes: &[u8], local_id: ServerId) -> Result<BTreeMap<ServerId, (String, bool)>, String> {
     if bytes.len() > MAX_FILE_SIZE {
         return Err("it is larger than the limit of 1 MiB".to_owned());
     }
     let text = nomadd_text::decode(bytes).map_err(|error| error.to_string())?;
-    let listed: Vec<Listed> = serde_json::from_str(&text).map_err(|error| {
+    let peers: Vec<PeerEntry> = serde_json::from_str(&text).map_err(|error| {
         format!(
             "{error}; expected a list like [{{\"id\": \"SERVER-ID\", \"address\": \"HOST:PORT\", \"non_voter\": \
              false}}]"
         )
     })?;
     let mut servers = BTreeMap::new();
-    for Listed { id, address, non_voter } in listed {
-        let parsed = id.parse().map_err(|_| format!("{id:?} is not a server id"))?;
+    for PeerEntry { id, address, non_voter } in peers {
+        let node_id = id.parse().map_err(|_| format!("{id:?} is not a server id"))?;
         if !address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
             return Err(format!("{address:?} is not HOST:PORT"));
         }
-        if servers.insert(ServerId(parsed), (address, non_voter)).is_some() {
+        if servers.insert(ServerId(node_id), (address, non_voter)).is_some() {
             return Err(format!("it names {id} twice"));
         }
     }
     if !servers.values().any(|(_, non_voter)| !non_voter) {
         return Err("it names no voter".to_owned());
     }
-    if !servers.contains_key(&me) {
-        return Err(format!("it does not name this server, whose id is {me}"));
+    if !servers.contains_key(&local_id) {
+        return Err(format!("it does not name this server, whose id is {local_id}"));
     }
     Ok(servers)
 }
 
 /// A membership that overrides all those in the log up to an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Override {
+pub(crate) struct MembershipOverride {
     pub(crate) through: LogId,
     pub(crate) servers: Membership,
 }
 
-impl Override {
+impl MembershipOverride {
     /// Whether an entry predates the recovery. If another server's log won the election, some indexes now hold entries
     /// of newer terms, whose memberships are not overridden.
     fn covers(&self, id: LogId) -> bool {
         id.index <= self.through.index && id.leader_id.term <= self.through.leader_id.term
     }
     /// Applies the override to an entry.
-    pub(crate) fn entry(&self, mut entry: Entry) -> Entry {
+    pub(crate) fn apply_to_entry(&self, mut entry: Entry) -> Entry {
         if self.covers(entry.log_id) && matches!(entry.payload, EntryPayload::Membership(_)) {
             entry.payload = EntryPayload::Membership(self.servers.clone());
         }
         entry
     }
     /// Applies the override to a stored membership.
-    pub(crate) fn stored(&self, stored: StoredMembership) -> StoredMembership {
+    pub(crate) fn apply_to_stored(&self, stored: StoredMembership) -> StoredMembership {
         match stored.log_id() {
             Some(id) if self.covers(*id) => StoredMembership::new(Some(*id), self.servers.clone()),
             _ => stored,
@@ -103,69 +103,69 @@ struct RecoveredFile {
     servers: StoredServers,
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
-    move |source| OpenError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    move |source| OpenError::Io { operation, path: path.to_owned(), source }
 }
 
-fn content(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
-    let file = disk.open(path, Open::Read).map_err(io_error("open", path))?;
+fn read_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
+    let file = disk.open(path, OpenMode::Read).map_err(io_error("open", path))?;
     read_all(&*file).map_err(io_error("read", path))
 }
 
 /// Loads the override from `peers.json` or from an earlier recovery, if there is one. `last` is the last entry of the
 /// log and snapshot, and `known_membership` is the latest membership.
-pub(crate) fn recover(
+pub(crate) fn load_override(
     disk: &dyn Disk,
     directory: &DataDir,
     last: Option<LogId>,
-    known: &Membership,
-) -> Result<Option<(Override, Origin)>, OpenError> {
+    known_membership: &Membership,
+) -> Result<Option<(MembershipOverride, OverrideSource)>, OpenError> {
     let names = disk.list(directory.path()).map_err(io_error("read data directory", directory.path()))?;
     let exists = |name: &str| names.iter().any(|found| found == name);
     let recovered_path = directory.path().join(RECOVERED_FILE);
-    if !exists(FILE) {
+    if !exists(PEERS_FILE) {
         if !exists(RECOVERED_FILE) {
             return Ok(None);
         }
-        let unusable = |reason| OpenError::Peers { path: recovered_path.clone(), reason };
-        let read: RecoveredFile =
-            serde_json::from_slice(&content(disk, &recovered_path)?).map_err(|error| unusable(error.to_string()))?;
-        let servers = read.servers.membership().map_err(unusable)?;
-        let through = log_id(read.term.unwrap_or(u64::MAX), read.through);
-        return Ok(Some((Override { through, servers }, Origin::Old)));
+        let invalid = |reason| OpenError::InvalidPeersFile { path: recovered_path.clone(), reason };
+        let stored: RecoveredFile =
+            serde_json::from_slice(&read_file(disk, &recovered_path)?).map_err(|error| invalid(error.to_string()))?;
+        let servers = stored.servers.into_membership().map_err(invalid)?;
+        let through = log_id(stored.term.unwrap_or(u64::MAX), stored.through);
+        return Ok(Some((MembershipOverride { through, servers }, OverrideSource::EarlierRecovery)));
     }
-    let path = directory.path().join(FILE);
-    let unusable = |reason| OpenError::Peers { path: path.clone(), reason };
-    let listed = read(&content(disk, &path)?, directory.server).map_err(unusable)?;
+    let path = directory.path().join(PEERS_FILE);
+    let invalid = |reason| OpenError::InvalidPeersFile { path: path.clone(), reason };
+    let peers = parse_peers(&read_file(disk, &path)?, directory.server_id).map_err(invalid)?;
     let Some(through) = last else {
-        return Err(unusable(
+        return Err(invalid(
             "the log of this server is empty: there is nothing to recover; remove the file".to_owned(),
         ));
     };
-    let name = |id: &ServerId| known.get_node(id).map_or_else(|| id.to_string(), |server| server.name.clone());
-    let voters: BTreeSet<ServerId> =
-        listed.iter().filter(|(_, (_, non_voter))| !non_voter).map(|(id, _)| *id).collect();
-    let nodes = listed.iter().map(|(id, (address, _))| (*id, Server { name: name(id), address: address.clone() }));
+    let name =
+        |id: &ServerId| known_membership.get_node(id).map_or_else(|| id.to_string(), |server| server.name.clone());
+    let voters: BTreeSet<ServerId> = peers.iter().filter(|(_, (_, non_voter))| !non_voter).map(|(id, _)| *id).collect();
+    let nodes = peers.iter().map(|(id, (address, _))| (*id, Server { name: name(id), address: address.clone() }));
     let nodes: BTreeMap<ServerId, Server> = nodes.collect();
-    let servers = Membership::new(vec![voters], nodes).map_err(|error| unusable(error.to_string()))?;
+    let servers = Membership::new(vec![voters], nodes).map_err(|error| invalid(error.to_string()))?;
     let (index, term) = (through.index, Some(through.leader_id.term));
     let bytes = serde_json::to_vec(&RecoveredFile { through: index, term, servers: StoredServers::from(&servers) });
-    write_atomic(disk, &recovered_path, &bytes.map_err(|error| unusable(error.to_string()))?)
+    write_atomic(disk, &recovered_path, &bytes.map_err(|error| invalid(error.to_string()))?)
         .map_err(io_error("write", &recovered_path))?;
-    Ok(Some((Override { through, servers }, Origin::New)))
+    Ok(Some((MembershipOverride { through, servers }, OverrideSource::PeersFile)))
 }
 
 /// Whether the override comes from a new `peers.json` or from an earlier recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    New,
-    Old,
+pub(crate) enum OverrideSource {
+    PeersFile,
+    EarlierRecovery,
 }
 
 /// Completes a recovery by renaming `peers.json`.
 pub(crate) fn finish(disk: &dyn Disk, directory: &DataDir) -> Result<(), OpenError> {
-    let path = directory.path().join(FILE);
-    disk.rename(&path, &directory.path().join(APPLIED)).map_err(io_error("rename", &path))?;
+    let path = directory.path().join(PEERS_FILE);
+    disk.rename(&path, &directory.path().join(APPLIED_FILE)).map_err(io_error("rename", &path))?;
     disk.sync_directory(directory.path()).map_err(io_error("write", directory.path()))
 }
 
@@ -177,7 +177,7 @@ mod tests {
     fn invalid_peers_file_is_rejected_with_a_reason() {
         let id = ServerId(nomadd_model::NodeId([7; 16]));
         let check = |text: &str, expected: &str| {
-            let error = read(text.as_bytes(), id).unwrap_err();
+            let error = parse_peers(text.as_bytes(), id).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
         };
         check("{}", "expected a list like");
@@ -186,12 +186,15 @@ mod tests {
         check(&format!(r#"[{{"id":"{id}","address":"h:1","non_voter":true}}]"#), "names no voter");
         check(&format!(r#"[{{"id":"{id}","address":"h:1"}},{{"id":"{id}","address":"h:2"}}]"#), "twice");
         check(r#"[{"id":"01010101-0101-0101-0101-010101010101","address":"h:1"}]"#, "does not name this server");
-        assert_eq!(read(format!(r#"[{{"id":"{id}","address":"[::1]:4647"}}]"#).as_bytes(), id).unwrap().len(), 1);
+        assert_eq!(
+            parse_peers(format!(r#"[{{"id":"{id}","address":"[::1]:4647"}}]"#).as_bytes(), id).unwrap().len(),
+            1
+        );
     }
 
     #[test]
     fn newer_entry_at_an_old_index_is_not_overridden() {
-        let recovered = Override { through: log_id(3, 9), servers: Membership::default() };
+        let recovered = MembershipOverride { through: log_id(3, 9), servers: Membership::default() };
         for (term, index, covered) in [(2, 4, true), (3, 9, true), (4, 9, false), (4, 10, false)] {
             assert_eq!(recovered.covers(log_id(term, index)), covered, "entry {index} of term {term}");
         }
@@ -202,6 +205,6 @@ mod tests {
         let id = ServerId(nomadd_model::NodeId([1; 16]));
         let text = format!("\u{feff}[{{\"id\": \"{id}\",\r\n\"address\": \"s1:4647\"}}]");
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(read(&bytes, id).unwrap()[&id], ("s1:4647".to_owned(), false));
+        assert_eq!(parse_peers(&bytes, id).unwrap()[&id], ("s1:4647".to_owned(), false));
     }
 }

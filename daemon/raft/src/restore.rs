@@ -14,13 +14,13 @@ use nomadd_state::{CommandSet, State};
 use serde::{Deserialize, Serialize};
 
 use crate::archive;
-use crate::disk::{Disk, DiskFile, Open};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::SnapshotError;
 use crate::snapshots::{FileReader, Snapshots};
 
 /// Marks a chunk where a command's encoding would start. MessagePack never uses this byte, so an older release halts
 /// instead of skipping the entry.
-const MARK: u8 = 0xc1;
+const CHUNK_MARKER: u8 = 0xc1;
 /// Bytes of the snapshot in one entry.
 const CHUNK_SIZE: usize = 512 << 10;
 
@@ -28,32 +28,34 @@ const CHUNK_SIZE: usize = 512 << 10;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RestoreChunk {
     /// The id of the restore.
-    restore: u64,
+    #[serde(rename = "restore")]
+    restore_id: u64,
     offset: u64,
     data: nomadd_model::Bytes,
     /// The snapshot's total size. Set only on the last chunk.
     #[serde(default)]
-    whole: Option<u64>,
+    #[serde(rename = "whole")]
+    total_size: Option<u64>,
 }
 
 impl RestoreChunk {
     /// Decodes a chunk from a stored entry. Returns `None` for an ordinary command.
-    pub(crate) fn of(stored: &[u8]) -> Result<Option<Self>, String> {
+    pub(crate) fn decode(stored: &[u8]) -> Result<Option<Self>, String> {
         let Some((_, rest)) = stored.split_first_chunk::<8>() else { return Ok(None) };
-        let Some((&MARK, rest)) = rest.split_first() else { return Ok(None) };
+        let Some((&CHUNK_MARKER, rest)) = rest.split_first() else { return Ok(None) };
         rmp_serde::from_slice(rest).map(Some).map_err(|error| error.to_string())
     }
 
     /// A chunk with an impossible offset, which aborts the restore on every server.
-    pub(crate) fn abort_marker(restore: u64) -> Self {
-        Self { restore, offset: u64::MAX, ..Self::default() }
+    pub(crate) fn abort_marker(restore_id: u64) -> Self {
+        Self { restore_id, offset: u64::MAX, ..Self::default() }
     }
 
     /// Encodes the chunk as a log entry.
-    pub(crate) fn stored(&self, now: Time) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    pub(crate) fn encode(&self, now: Time) -> Result<Vec<u8>, rmp_serde::encode::Error> {
         let mut stored = Vec::with_capacity(self.data.0.len() + 64);
         stored.extend_from_slice(&now.0.to_le_bytes());
-        stored.push(MARK);
+        stored.push(CHUNK_MARKER);
         rmp_serde::encode::write_named(&mut stored, self)?;
         Ok(stored)
     }
@@ -62,16 +64,16 @@ impl RestoreChunk {
 /// The result of applying a chunk.
 pub(crate) enum ChunkOutcome {
     /// Its restore has already ended, or this chunk aborted it.
-    Ended,
+    Aborted,
     /// More chunks are needed.
-    More,
+    Incomplete,
     /// The restore is complete.
     Complete { restore: u64, state: Box<State> },
 }
 
 /// An error applying an entry.
 #[derive(Debug)]
-pub(crate) enum ApplyFault {
+pub(crate) enum ApplyError {
     /// The disk is full or failed. The entry can be retried.
     Disk(String),
     /// This release cannot decode the entry.
@@ -82,14 +84,14 @@ pub(crate) enum ApplyFault {
 pub(crate) struct Spool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    commands: CommandSet,
+    command_set: CommandSet,
     in_flight: Option<(u64, u64, Arc<dyn DiskFile>)>,
 }
 
 impl Spool {
     pub(crate) fn new(snapshots: &Snapshots) -> Self {
         let path = snapshots.directory().join("restore.tmp");
-        Self { disk: Arc::clone(snapshots.disk()), path, commands: snapshots.commands(), in_flight: None }
+        Self { disk: Arc::clone(snapshots.disk()), path, command_set: snapshots.command_set(), in_flight: None }
     }
 
     /// Discards the collected chunks.
@@ -108,71 +110,71 @@ impl Spool {
 
     /// Applies a chunk. On the proposing server `prepared` supplies the decoded state. The last chunk, or an
     /// out-of-sequence one, ends the restore.
-    pub(crate) fn take(
+    pub(crate) fn apply_chunk(
         &mut self,
         chunk: RestoreChunk,
         prepared: impl FnOnce(u64) -> Option<State>,
-    ) -> Result<ChunkOutcome, ApplyFault> {
-        let outcome = self.add(chunk, prepared)?;
-        if !matches!(outcome, ChunkOutcome::More) {
+    ) -> Result<ChunkOutcome, ApplyError> {
+        let outcome = self.write_chunk(chunk, prepared)?;
+        if !matches!(outcome, ChunkOutcome::Incomplete) {
             self.clear();
         }
         Ok(outcome)
     }
 
-    fn add(
+    fn write_chunk(
         &mut self,
         chunk: RestoreChunk,
         prepared: impl FnOnce(u64) -> Option<State>,
-    ) -> Result<ChunkOutcome, ApplyFault> {
-        let disk_fault = |error: io::Error| {
+    ) -> Result<ChunkOutcome, ApplyError> {
+        let disk_error = |error: io::Error| {
             let path = self.path.display();
-            ApplyFault::Disk(format!(
+            ApplyError::Disk(format!(
                 "cannot write the snapshot being restored to {path}: {error}; free some space on that file system"
             ))
         };
         if chunk.offset == 0 && !chunk.data.0.is_empty() {
-            let file = self.disk.open(&self.path, Open::Create).map_err(disk_fault)?;
-            self.in_flight = Some((chunk.restore, 0, file));
+            let file = self.disk.open(&self.path, OpenMode::Create).map_err(disk_error)?;
+            self.in_flight = Some((chunk.restore_id, 0, file));
         }
-        let Some((restore, next_offset, file)) = &mut self.in_flight else { return Ok(ChunkOutcome::Ended) };
-        if *restore != chunk.restore || *next_offset != chunk.offset {
-            return Ok(ChunkOutcome::Ended);
+        let Some((restore, next_offset, file)) = &mut self.in_flight else { return Ok(ChunkOutcome::Aborted) };
+        if *restore != chunk.restore_id || *next_offset != chunk.offset {
+            return Ok(ChunkOutcome::Aborted);
         }
-        file.write_at(&chunk.data.0, chunk.offset).map_err(disk_fault)?;
+        file.write_at(&chunk.data.0, chunk.offset).map_err(disk_error)?;
         let end = chunk.offset + chunk.data.0.len() as u64;
-        match chunk.whole {
+        match chunk.total_size {
             None => {
                 *next_offset = end;
-                Ok(ChunkOutcome::More)
+                Ok(ChunkOutcome::Incomplete)
             }
             // Do not advance `next_offset` here, so that this chunk can be applied again after a disk failure.
             Some(total_size) if total_size == end => {
-                let state = match prepared(chunk.restore) {
+                let state = match prepared(chunk.restore_id) {
                     Some(state) => state,
                     None => {
-                        let read = archive::read(&mut FileReader::new(Arc::clone(file)), u64::MAX, self.commands);
-                        let to_fault = |error| match error {
-                            SnapshotError::Io { source, .. } => disk_fault(source),
-                            error => ApplyFault::Unreadable(nomadd_text::error_chain(&error)),
+                        let read = archive::read(&mut FileReader::new(Arc::clone(file)), u64::MAX, self.command_set);
+                        let to_apply_error = |error| match error {
+                            SnapshotError::Io { source, .. } => disk_error(source),
+                            error => ApplyError::Unreadable(nomadd_text::error_chain(&error)),
                         };
-                        read.map_err(to_fault)?.1
+                        read.map_err(to_apply_error)?.1
                     }
                 };
-                Ok(ChunkOutcome::Complete { restore: chunk.restore, state: Box::new(state) })
+                Ok(ChunkOutcome::Complete { restore: chunk.restore_id, state: Box::new(state) })
             }
             Some(total_size) => {
-                Err(ApplyFault::Unreadable(format!("a restore ends after {end} of {total_size} bytes")))
+                Err(ApplyError::Unreadable(format!("a restore ends after {end} of {total_size} bytes")))
             }
         }
     }
 }
 
 /// Splits a snapshot file into chunks. Encoding its state again would take a third longer.
-pub(crate) fn split_into_chunks(restore: u64, snapshot: &[u8]) -> impl Iterator<Item = RestoreChunk> {
+pub(crate) fn split_into_chunks(restore_id: u64, snapshot: &[u8]) -> impl Iterator<Item = RestoreChunk> {
     snapshot.chunks(CHUNK_SIZE).enumerate().map(move |(index, data)| {
         let offset = index * CHUNK_SIZE;
         let total_size = (offset + data.len() == snapshot.len()).then_some(snapshot.len() as u64);
-        RestoreChunk { restore, offset: offset as u64, data: nomadd_model::Bytes(data.to_vec()), whole: total_size }
+        RestoreChunk { restore_id, offset: offset as u64, data: nomadd_model::Bytes(data.to_vec()), total_size }
     })
 }

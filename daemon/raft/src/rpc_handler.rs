@@ -21,22 +21,22 @@ use openraft::{Instant as _, ServerState};
 use serde::Serialize;
 use tokio::time::Instant;
 
-pub(crate) use incoming::Incoming;
+pub(crate) use incoming::IncomingSnapshot;
 pub(crate) use order::AppendOrder;
 
 use crate::handle::Raft;
-use crate::membership::{ServerId, only_voter};
+use crate::membership::{ServerId, is_sole_voter};
 use crate::shared::{Core, NodeShared};
 use crate::types::{Types, Vote};
 use crate::wire::{
-    self, AppendResponse, ControlMessage, ControlResponse, Head, Refusal, RejectReason, Reply, SnapshotChunk,
+    self, AppendResponse, ControlMessage, ControlResponse, Header, RejectReason, Rejection, Reply, SnapshotChunk,
     WireVoteRequest, WireVoteResponse,
 };
 
 /// A server that was in contact within this time counts as alive.
 const LIVENESS_WINDOW: Duration = Duration::from_secs(3);
 /// The error for a server whose directory was copied while it was the only server, and restored after others joined.
-const OLD_COPY: &str = "this server's data directory is an old copy from before other servers joined it, and they have continued \
+const STALE_COPY_MESSAGE: &str = "this server's data directory is an old copy from before other servers joined it, and they have continued \
      without it: stop its agent, move DATA_DIR/server away, and start it with the configuration of the others; it \
      then joins as a new server";
 
@@ -50,18 +50,18 @@ struct Claimants {
     /// The process that was last accepted for this id.
     last: Option<Sender>,
     /// The instance number of a competing process, and when it was first seen.
-    rival: Option<(u64, Instant)>,
+    competitor: Option<(u64, Instant)>,
 }
 
 #[derive(Debug)]
 struct Sender {
     instance: u64,
     address: String,
-    at: Instant,
+    last_seen: Instant,
 }
 
-fn reject<T>(why: RejectReason, text: impl Into<String>) -> Reply<T> {
-    Reply::No(Refusal { why, text: text.into() })
+fn reject<T>(reason: RejectReason, text: impl Into<String>) -> Reply<T> {
+    Reply::Rejected(Rejection { reason, message: text.into() })
 }
 fn stopped<T>(error: impl std::fmt::Display) -> Reply<T> {
     reject(RejectReason::Unavailable, format!("Raft has stopped there: {error}"))
@@ -72,7 +72,7 @@ fn encode_reply<T: Serialize>(reply: &Reply<T>) -> Result<Vec<u8>, RpcError> {
 
 impl Raft {
     /// Handles a `Raft*` method from another server. Returns an error only for a malformed request.
-    pub fn answer<'a>(&'a self, method: Method, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, RpcError>> {
+    pub fn handle_rpc<'a>(&'a self, method: Method, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, RpcError>> {
         Box::pin(self.dispatch(method, request))
     }
 
@@ -80,21 +80,24 @@ impl Raft {
         let shared = self.shared();
         match method {
             Method::RaftAppend => {
-                let read = wire::read_append(request);
-                let (head, entries) =
-                    read.map_err(|reason| RpcError::Refused(format!("invalid append request: {reason}")))?;
-                let core = match admit::<AppendResponse>(shared, &head.head, RequestKind::Append) {
+                let decoded = wire::read_append(request);
+                let (append_header, entries) =
+                    decoded.map_err(|reason| RpcError::Refused(format!("invalid append request: {reason}")))?;
+                let core = match admit::<AppendResponse>(shared, &append_header.header, RequestKind::Append) {
                     Ok(core) => core,
-                    Err(refusal) => return encode_reply(&refusal),
+                    Err(rejection) => return encode_reply(&rejection),
                 };
                 let request = AppendEntriesRequest {
-                    vote: head.vote.into(),
-                    prev_log_id: wire::from_wire_id(head.previous),
+                    vote: append_header.vote.into(),
+                    prev_log_id: wire::from_wire_id(append_header.previous),
                     entries,
-                    leader_commit: wire::from_wire_id(head.committed),
+                    leader_commit: wire::from_wire_id(append_header.committed),
                 };
-                let arrived = Instant::now();
-                let turn = shared.order.turn(head.head.instance, head.stream, head.place).await;
+                let arrived_at = Instant::now();
+                let order_guard = shared
+                    .append_order
+                    .wait_for_predecessors(append_header.header.instance, append_header.stream, append_header.sequence)
+                    .await;
                 let mut response = std::pin::pin!(core.raft.append_entries(request));
                 // The first poll submits the append, so the next one may follow before this one is durable.
                 let immediate = std::future::poll_fn(|context| {
@@ -104,7 +107,7 @@ impl Raft {
                     })
                 });
                 let immediate = immediate.await;
-                drop(turn);
+                drop(order_guard);
                 let response = match immediate {
                     Some(response) => response,
                     None => response.await,
@@ -115,30 +118,33 @@ impl Raft {
                     | AppendEntriesResponse::Conflict,
                 ) = response
                 {
-                    shared.note_contact(arrived);
+                    shared.record_contact(arrived_at);
                 }
                 encode_reply(&match response {
                     Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
-                        Reply::Yes(AppendResponse::Done)
+                        Reply::Accepted(AppendResponse::Success)
                     }
-                    Ok(AppendEntriesResponse::Conflict) => Reply::Yes(AppendResponse::Conflict),
-                    Ok(AppendEntriesResponse::HigherVote(vote)) => Reply::Yes(AppendResponse::Newer((&vote).into())),
+                    Ok(AppendEntriesResponse::Conflict) => Reply::Accepted(AppendResponse::Conflict),
+                    Ok(AppendEntriesResponse::HigherVote(vote)) => {
+                        Reply::Accepted(AppendResponse::HigherVote((&vote).into()))
+                    }
                     Err(error) => stopped(error),
                 })
             }
             Method::RaftVote | Method::RaftPreVote => {
                 let wire_request: WireVoteRequest = wire::read(request)?;
-                encode_reply(&vote(shared, method, wire_request).await)
+                encode_reply(&handle_vote(shared, method, wire_request).await)
             }
             Method::RaftSnapshot => {
                 let wire_request: SnapshotChunk = wire::read(request)?;
-                let core = match admit::<wire::SnapshotChunkResponse>(shared, &wire_request.head, RequestKind::Append) {
+                let core = match admit::<wire::SnapshotChunkResponse>(shared, &wire_request.header, RequestKind::Append)
+                {
                     Ok(core) => core,
-                    Err(refusal) => return encode_reply(&refusal),
+                    Err(rejection) => return encode_reply(&rejection),
                 };
                 encode_reply(&incoming::receive_chunk(shared, &core, wire_request).await)
             }
-            Method::RaftTransfer => encode_reply(&handle_control(shared, wire::read(request)?).await),
+            Method::RaftControl => encode_reply(&handle_control(shared, wire::read(request)?).await),
             other => Err(RpcError::Refused(format!("{other} is not a Raft method"))),
         }
     }
@@ -152,29 +158,29 @@ enum RequestKind {
 }
 
 /// Checks a request's sender and recipient, and returns the running Raft instance.
-fn admit<T>(shared: &NodeShared, head: &Head, request_kind: RequestKind) -> Result<Arc<Core>, Reply<T>> {
-    if head.to != shared.id {
-        let text = format!("this is server {} ({}), not {}", shared.me.name, shared.id, head.to);
+fn admit<T>(shared: &NodeShared, header: &Header, request_kind: RequestKind) -> Result<Arc<Core>, Reply<T>> {
+    if header.to != shared.id {
+        let text = format!("this is server {} ({}), not {}", shared.local.name, shared.id, header.to);
         return Err(reject(RejectReason::WrongServer, text));
     }
     let Some(core) = shared.core.load_full() else {
         return Err(reject(RejectReason::Unavailable, shared.unavailable_reason.load().to_string()));
     };
-    match shared.refusal() {
+    match shared.exclusion_reason() {
         // A leader that replicates to this server has added it again.
         Some((RejectReason::Removed, _)) if request_kind == RequestKind::Append => shared.clear_removal(),
         Some((_, text)) => return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {text}"))),
-        None if request_kind == RequestKind::Append && is_superseded(shared, &core, head) => {
-            shared.exclude(RejectReason::Lost, OLD_COPY);
-            return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {OLD_COPY}")));
+        None if request_kind == RequestKind::Append && is_superseded(shared, &core, header) => {
+            shared.exclude(RejectReason::LostLog, STALE_COPY_MESSAGE);
+            return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {STALE_COPY_MESSAGE}")));
         }
         None => {}
     }
-    if let Some(refusal) = id_conflict(shared, &core, head) {
-        if refusal.why == RejectReason::Cloned {
-            tracing::error!(server = %head.from, address = %head.address, "two processes have the same server id");
+    if let Some(rejection) = id_conflict(shared, &core, header) {
+        if rejection.reason == RejectReason::DuplicateId {
+            tracing::error!(server = %header.from, address = %header.address, "two processes have the same server id");
         }
-        return Err(Reply::No(refusal));
+        return Err(Reply::Rejected(rejection));
     }
     Ok(core)
 }
@@ -182,64 +188,66 @@ fn admit<T>(shared: &NodeShared, head: &Head, request_kind: RequestKind) -> Resu
 /// Whether this server leads as the only voter while another leader with a newer membership replicates to it. Only this
 /// server could have added other voters, so it has lost that part of its log, and its later writes must not mix with
 /// theirs.
-fn is_superseded(shared: &NodeShared, core: &Core, head: &Head) -> bool {
+fn is_superseded(shared: &NodeShared, core: &Core, header: &Header) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let newest = &metrics.membership_config;
     metrics.state == ServerState::Leader
-        && only_voter(newest.membership(), shared.id)
-        && head.membership > newest.log_id().map(|id| id.index)
+        && is_sole_voter(newest.membership(), shared.id)
+        && header.membership_index > newest.log_id().map(|id| id.index)
 }
 
 /// Whether the sender is a member but has an older membership than is committed here. A real leader knows all committed
 /// entries.
-fn has_old_copy(core: &Core, head: &Head) -> bool {
+fn has_stale_copy(core: &Core, header: &Header) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let committed = &metrics.committed_membership_config;
-    let at = committed.log_id().map_or(0, |id| id.index);
-    committed.membership().get_node(&head.from).is_some() && head.membership.is_some_and(|known| known < at)
+    let committed_index = committed.log_id().map_or(0, |id| id.index);
+    committed.membership().get_node(&header.from).is_some()
+        && header.membership_index.is_some_and(|sender_index| sender_index < committed_index)
 }
 
 /// Rejects the sender if another process has a better claim to its id. A recent contact from another address may be the
 /// same server before it moved, so it counts as a duplicate only once the old address is heard from again.
-fn id_conflict(shared: &NodeShared, core: &Core, head: &Head) -> Option<Refusal> {
+fn id_conflict(shared: &NodeShared, core: &Core, header: &Header) -> Option<Rejection> {
     let servers = shared.servers.load();
-    let known = servers.get(&head.from)?;
+    let member = servers.get(&header.from)?;
     let mut senders = shared.senders.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let claimants = senders.entry(head.from).or_default();
-    let is_other = |last: &&Sender| {
-        last.instance != head.instance && last.address != head.address && last.address == known.address
+    let claimants = senders.entry(header.from).or_default();
+    let is_other_process = |last: &&Sender| {
+        last.instance != header.instance && last.address != header.address && last.address == member.address
     };
-    let since_request = claimants.last.as_ref().filter(is_other).map(|last| last.at.elapsed());
+    let since_request = claimants.last.as_ref().filter(is_other_process).map(|last| last.last_seen.elapsed());
     // A leader also hears from followers through their responses, at the membership's address or the one discovered
     // since.
-    let is_discovered = || shared.server(head.from).is_some_and(|found| found.address == head.address);
-    let since_response = if known.address == head.address || is_discovered() {
+    let is_discovered = || shared.server(header.from).is_some_and(|found| found.address == header.address);
+    let since_response = if member.address == header.address || is_discovered() {
         None
     } else {
         let metrics = core.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let contact = metrics.heartbeat.as_ref().and_then(|all| all.get(&head.from).copied().flatten());
-        contact.map(|at| at.into_inner().elapsed())
+        let contact = metrics.heartbeat.as_ref().and_then(|heartbeats| heartbeats.get(&header.from).copied().flatten());
+        contact.map(|instant| instant.into_inner().elapsed())
     };
     let Some(since_contact) =
         since_request.into_iter().chain(since_response).min().filter(|since_contact| *since_contact < LIVENESS_WINDOW)
     else {
-        claimants.last = Some(Sender { instance: head.instance, address: head.address.clone(), at: Instant::now() });
+        claimants.last =
+            Some(Sender { instance: header.instance, address: header.address.clone(), last_seen: Instant::now() });
         return None;
     };
-    let rival_first_seen = match claimants.rival {
-        Some((instance, rival_first_seen)) if instance == head.instance => rival_first_seen,
-        _ => claimants.rival.insert((head.instance, Instant::now())).1,
+    let competitor_first_seen = match claimants.competitor {
+        Some((instance, competitor_first_seen)) if instance == header.instance => competitor_first_seen,
+        _ => claimants.competitor.insert((header.instance, Instant::now())).1,
     };
-    let (id, sender_address, known_address) = (head.from, &head.address, &known.address);
-    let (why, text) = if since_contact < rival_first_seen.elapsed() {
-        let text = format!(
+    let (id, sender_address, known_address) = (header.from, &header.address, &member.address);
+    let (reason, message) = if since_contact < competitor_first_seen.elapsed() {
+        let message = format!(
             "this server at {sender_address} has the same id {id} as a server at {known_address}: its data directory \
              was copied; stop one of the two, clear the raft directory of the copy, and let it join as a new server"
         );
-        (RejectReason::Cloned, text)
+        (RejectReason::DuplicateId, message)
     } else {
         (
             RejectReason::Unavailable,
@@ -249,33 +257,36 @@ fn id_conflict(shared: &NodeShared, core: &Core, head: &Head) -> Option<Refusal>
             ),
         )
     };
-    Some(Refusal { why, text })
+    Some(Rejection { reason, message })
 }
 
 /// Returns an explanation if the sender was removed by a membership newer than the one it knows.
-fn removal_reason(shared: &NodeShared, core: &Core, head: &Head) -> Option<String> {
+fn removal_reason(shared: &NodeShared, core: &Core, header: &Header) -> Option<String> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let committed = &metrics.committed_membership_config;
-    let at = committed.log_id().as_ref().map_or(0, |id| id.index);
-    let member = |id| {
+    let committed_index = committed.log_id().as_ref().map_or(0, |id| id.index);
+    let is_member = |id| {
         committed.membership().get_node(&id).is_some() || metrics.membership_config.membership().get_node(&id).is_some()
     };
-    if head.membership.is_none_or(|known| at <= known) || !member(shared.id) || member(head.from) {
+    if header.membership_index.is_none_or(|sender_index| committed_index <= sender_index)
+        || !is_member(shared.id)
+        || is_member(header.from)
+    {
         return None;
     }
     Some(format!(
-        "this server ({}, {}) was removed from the cluster at log entry {at}: it can join again with its current data",
-        head.name, head.from
+        "this server ({}, {}) was removed from the cluster at log entry {committed_index}: it can join again with its current data",
+        header.name, header.from
     ))
 }
 
-async fn vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest) -> Reply<WireVoteResponse> {
-    let core = match admit(shared, &wire_request.head, RequestKind::Vote) {
+async fn handle_vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest) -> Reply<WireVoteResponse> {
+    let core = match admit(shared, &wire_request.header, RequestKind::Vote) {
         Ok(core) => core,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
-    if let Some(text) = removal_reason(shared, &core, &wire_request.head) {
+    if let Some(text) = removal_reason(shared, &core, &wire_request.header) {
         return reject(RejectReason::Removed, text);
     }
     let last = wire::from_wire_id(wire_request.last);
@@ -292,7 +303,7 @@ async fn vote(shared: &NodeShared, method: Method, wire_request: WireVoteRequest
     let response =
         if method == Method::RaftVote { core.raft.vote(request).await } else { core.raft.pre_vote(request).await };
     match response {
-        Ok(response) => Reply::Yes(WireVoteResponse {
+        Ok(response) => Reply::Accepted(WireVoteResponse {
             vote: (&response.vote).into(),
             granted: response.vote_granted,
             last: wire::wire_id(response.last_log_id),
@@ -305,48 +316,55 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
     let core = shared.core.load_full();
     let mut response = ControlResponse {
         id: shared.id,
-        name: shared.me.name.clone(),
+        name: shared.local.name.clone(),
         instance: shared.instance,
         last: wire::wire_id(core.as_ref().and_then(|core| core.log.last())),
         // A removed server may rejoin with its data. One whose directory was lost or copied may not.
-        refused: shared.refusal().filter(|(why, _)| *why != RejectReason::Removed).map(|(_, text)| text.to_string()),
-        reason: None,
+        exclusion: shared
+            .exclusion_reason()
+            .filter(|(reason, _)| *reason != RejectReason::Removed)
+            .map(|(_, text)| text.to_string()),
+        transfer_error: None,
     };
     match message {
-        ControlMessage::Identify { head } => {
-            if core.is_some_and(|core| has_old_copy(&core, &head)) {
-                let old =
-                    || format!("{} has an old copy of its data directory, from before other servers joined", head.name);
-                response.refused.get_or_insert_with(old);
+        ControlMessage::Identify { header } => {
+            if core.is_some_and(|core| has_stale_copy(&core, &header)) {
+                let stale_copy_message = || {
+                    format!("{} has an old copy of its data directory, from before other servers joined", header.name)
+                };
+                response.exclusion.get_or_insert_with(stale_copy_message);
             }
         }
-        ControlMessage::Exclude { head, refusal } => {
-            if head.to != shared.id {
-                return reject(RejectReason::WrongServer, format!("this is server {} ({})", shared.me.name, shared.id));
+        ControlMessage::Exclude { header, rejection } => {
+            if header.to != shared.id {
+                return reject(
+                    RejectReason::WrongServer,
+                    format!("this is server {} ({})", shared.local.name, shared.id),
+                );
             }
-            if matches!(refusal.why, RejectReason::Removed | RejectReason::Lost | RejectReason::Cloned) {
-                shared.exclude(refusal.why, &refusal.text);
+            if matches!(rejection.reason, RejectReason::Removed | RejectReason::LostLog | RejectReason::DuplicateId) {
+                shared.exclude(rejection.reason, &rejection.message);
             }
         }
-        ControlMessage::TransferLeader { head, vote, to, last } => {
-            let core = match admit(shared, &head, RequestKind::Vote) {
+        ControlMessage::TransferLeader { header, vote, to, last } => {
+            let core = match admit(shared, &header, RequestKind::Vote) {
                 Ok(core) => core,
-                Err(refusal) => return refusal,
+                Err(rejection) => return rejection,
             };
             let vote: Vote = vote.into();
             let request: TransferLeaderRequest<Types> = TransferLeaderRequest::new(vote, to, wire::from_wire_id(last));
             let handled: Result<_, Fatal<Types>> = core.raft.handle_transfer_leader(request).await;
             match handled {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => response.reason = Some(error.to_string()),
+                Ok(Err(error)) => response.transfer_error = Some(error.to_string()),
                 Err(error) => return stopped(error),
             }
         }
     }
-    Reply::Yes(response)
+    Reply::Accepted(response)
 }
 
 /// Whether openraft currently considers this server the leader.
-pub(crate) fn leads(core: &Core) -> bool {
+pub(crate) fn is_leader(core: &Core) -> bool {
     core.raft.server_metrics().borrow_watched().state == ServerState::Leader
 }

@@ -16,15 +16,15 @@ use tokio::time::Instant;
 use crate::config::{Config, Limits};
 use crate::disk::Disk;
 use crate::error::ProposeError;
-use crate::fsm::{Fsm, Published};
+use crate::fsm::{Fsm, PublishedState};
 use crate::handle::Leadership;
 use crate::log::Log;
 use crate::membership::{Server, ServerId};
 use crate::peers::Peers;
-use crate::rpc_handler::{AppendOrder, Incoming, SenderTracker};
+use crate::rpc_handler::{AppendOrder, IncomingSnapshot, SenderTracker};
 use crate::snapshots::Snapshots;
 use crate::types::{LogId, Types};
-use crate::wire::{Head, RejectReason};
+use crate::wire::{Header, RejectReason};
 
 pub(crate) type Consensus = openraft::Raft<Types, Fsm>;
 
@@ -40,42 +40,42 @@ pub(crate) struct Core {
 pub(crate) struct NodeShared {
     pub(crate) id: ServerId,
     /// Name and address of this server, as it was configured.
-    pub(crate) me: Server,
+    pub(crate) local: Server,
     /// A random number that identifies this run of the server.
     pub(crate) instance: u64,
     pub(crate) peers: Option<Arc<dyn Peers>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) runtime: Runtime,
     pub(crate) limits: Limits,
-    pub(crate) published: Arc<Published>,
+    pub(crate) published: Arc<PublishedState>,
     pub(crate) snapshots: Arc<Snapshots>,
     /// `None` while Raft is not running; `unavailable_reason` then says why.
     pub(crate) core: ArcSwapOption<Core>,
     pub(crate) unavailable_reason: ArcSwap<ProposeError>,
     pub(crate) leadership: watch::Sender<Leadership>,
     /// The term and start time of a leadership transfer from this server.
-    handing_over: Mutex<Option<(u64, Instant)>>,
+    leadership_transfer: Mutex<Option<(u64, Instant)>>,
     /// The last contact with the leader. For a former leader, its last contact with a quorum.
-    contact: Mutex<Option<Instant>>,
+    last_contact_at: Mutex<Option<Instant>>,
     /// Wakes the compaction.
     pub(crate) growth_notify: Arc<Notify>,
     /// How often Raft was restarted after a failure.
     pub(crate) restarts: AtomicU64,
     /// Why this server is excluded, if it is.
-    pub(crate) refused: watch::Sender<Option<(RejectReason, Arc<str>)>>,
+    pub(crate) exclusion: watch::Sender<Option<(RejectReason, Arc<str>)>>,
     /// The servers of the newest membership, and the index of its entry.
     pub(crate) servers: ArcSwap<BTreeMap<ServerId, Server>>,
-    pub(crate) membership: AtomicU64,
+    pub(crate) membership_index: AtomicU64,
     /// The addresses discovered while there was no leader: each member's recorded and actual address.
-    pub(crate) moved: ArcSwap<BTreeMap<ServerId, (Server, Server)>>,
+    pub(crate) discovered_addresses: ArcSwap<BTreeMap<ServerId, (Server, Server)>>,
     /// The newest entry that a server acknowledged to this one, and in which term.
     acknowledged: Mutex<HashMap<ServerId, (u64, Option<LogId>)>>,
     /// Numbers the streams of appends.
-    pub(crate) streams: AtomicU64,
+    pub(crate) stream_counter: AtomicU64,
     /// Reorders incoming appends.
-    pub(crate) order: AppendOrder,
+    pub(crate) append_order: AppendOrder,
     /// The snapshot being received.
-    pub(crate) incoming: Incoming,
+    pub(crate) incoming_snapshot: IncomingSnapshot,
     /// Which process uses each server id.
     pub(crate) senders: SenderTracker,
 }
@@ -92,11 +92,16 @@ const TRANSFER_EXPIRY: Duration = Duration::from_secs(3);
 pub const NEVER: Duration = Duration::from_nanos(i64::MAX as u64);
 
 impl NodeShared {
-    pub(crate) fn new(config: &Config, id: ServerId, published: Arc<Published>, snapshots: Arc<Snapshots>) -> Self {
-        let starting = ProposeError::Storage { reason: "it is being opened".into() };
+    pub(crate) fn new(
+        config: &Config,
+        id: ServerId,
+        published: Arc<PublishedState>,
+        snapshots: Arc<Snapshots>,
+    ) -> Self {
+        let opening_error = ProposeError::Storage { reason: "it is being opened".into() };
         Self {
             id,
-            me: config.server.clone(),
+            local: config.server.clone(),
             instance: config.runtime.seeds.seed(),
             peers: config.peers.clone(),
             disk: Arc::clone(&config.disk),
@@ -105,57 +110,57 @@ impl NodeShared {
             published,
             snapshots,
             core: ArcSwapOption::empty(),
-            unavailable_reason: ArcSwap::from_pointee(starting),
+            unavailable_reason: ArcSwap::from_pointee(opening_error),
             leadership: watch::Sender::default(),
-            handing_over: Mutex::default(),
-            contact: Mutex::default(),
+            leadership_transfer: Mutex::default(),
+            last_contact_at: Mutex::default(),
             growth_notify: Arc::default(),
             restarts: AtomicU64::new(0),
-            refused: watch::Sender::default(),
+            exclusion: watch::Sender::default(),
             servers: ArcSwap::default(),
-            membership: AtomicU64::new(0),
-            moved: ArcSwap::default(),
+            membership_index: AtomicU64::new(0),
+            discovered_addresses: ArcSwap::default(),
             acknowledged: Mutex::default(),
-            streams: AtomicU64::new(0),
-            order: AppendOrder::default(),
-            incoming: Incoming::default(),
+            stream_counter: AtomicU64::new(0),
+            append_order: AppendOrder::default(),
+            incoming_snapshot: IncomingSnapshot::default(),
             senders: SenderTracker::default(),
         }
     }
 
     /// The header of a request to server `to`.
-    pub(crate) fn head(&self, to: ServerId) -> Head {
-        Head {
+    pub(crate) fn request_header(&self, to: ServerId) -> Header {
+        Header {
             from: self.id,
             to,
-            name: self.me.name.clone(),
-            address: self.me.address.clone(),
+            name: self.local.name.clone(),
+            address: self.local.address.clone(),
             instance: self.instance,
-            membership: (!self.servers.load().is_empty()).then(|| self.membership.load(Ordering::Relaxed)),
+            membership_index: (!self.servers.load().is_empty()).then(|| self.membership_index.load(Ordering::Relaxed)),
         }
     }
 
     /// A member's address from the latest membership, or the one discovered since.
     pub(crate) fn server(&self, id: ServerId) -> Option<Server> {
-        let known = self.servers.load().get(&id).cloned()?;
-        match self.moved.load().get(&id) {
-            Some((before, now)) if *before == known => Some(now.clone()),
-            _ => Some(known),
+        let member = self.servers.load().get(&id).cloned()?;
+        match self.discovered_addresses.load().get(&id) {
+            Some((recorded, discovered)) if *recorded == member => Some(discovered.clone()),
+            _ => Some(member),
         }
     }
 
     /// Excludes this server from Raft. The first reason is kept, except that any other reason replaces a removal.
-    pub(crate) fn exclude(&self, why: RejectReason, text: &str) {
-        let changed = self.refused.send_if_modified(|refused| {
-            let should_replace = refused
+    pub(crate) fn exclude(&self, cause: RejectReason, text: &str) {
+        let changed = self.exclusion.send_if_modified(|exclusion| {
+            let should_replace = exclusion
                 .as_ref()
-                .is_none_or(|(before, _)| *before == RejectReason::Removed && why != RejectReason::Removed);
+                .is_none_or(|(previous, _)| *previous == RejectReason::Removed && cause != RejectReason::Removed);
             if should_replace {
-                *refused = Some((why, text.into()));
+                *exclusion = Some((cause, text.into()));
             }
             should_replace
         });
-        if changed && why == RejectReason::Removed {
+        if changed && cause == RejectReason::Removed {
             // Not an error: a server that leaves gracefully is removed too.
             tracing::info!(reason = text, "this server is excluded from Raft");
         } else if changed {
@@ -165,10 +170,10 @@ impl NodeShared {
     }
     /// Clears a removal, because this server is a member again.
     pub(crate) fn clear_removal(&self) {
-        let changed = self.refused.send_if_modified(|refused| {
-            let removed = refused.as_ref().is_some_and(|(why, _)| *why == RejectReason::Removed);
+        let changed = self.exclusion.send_if_modified(|exclusion| {
+            let removed = exclusion.as_ref().is_some_and(|(reason, _)| *reason == RejectReason::Removed);
             if removed {
-                *refused = None;
+                *exclusion = None;
             }
             removed
         });
@@ -178,44 +183,44 @@ impl NodeShared {
         }
     }
     /// Why this server is excluded, if it is.
-    pub(crate) fn refusal(&self) -> Option<(RejectReason, Arc<str>)> {
-        self.refused.borrow().clone()
+    pub(crate) fn exclusion_reason(&self) -> Option<(RejectReason, Arc<str>)> {
+        self.exclusion.borrow().clone()
     }
     /// Disables elections while this server is excluded, so that it cannot become the leader.
     pub(crate) fn update_election_flag(&self) {
         if let Some(core) = self.core.load_full() {
-            core.raft.runtime_config().elect(self.refused.borrow().is_none());
+            core.raft.runtime_config().elect(self.exclusion.borrow().is_none());
         }
     }
 
     /// Records a contact with the leader.
-    pub(crate) fn note_contact(&self, at: Instant) {
-        let mut contact = self.contact.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn record_contact(&self, at: Instant) {
+        let mut contact = self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner);
         *contact = contact.max(Some(at));
     }
     /// The time since the last contact with the leader: zero on the leader, and `NEVER` before the first contact.
     pub(crate) fn last_contact(&self) -> Duration {
-        if self.leadership.borrow().leading {
+        if self.leadership.borrow().is_leader {
             return Duration::ZERO;
         }
-        let contact = *self.contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let contact = *self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner);
         contact.map_or(NEVER, |at| at.elapsed())
     }
 
-    /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so [`Self::leads`]
+    /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so [`Self::is_leader`]
     /// turns false slightly earlier.
-    pub(crate) async fn hand_over_leadership(&self, core: &Core, to: ServerId) -> Result<(), Fatal<Types>> {
+    pub(crate) async fn start_leadership_transfer(&self, core: &Core, to: ServerId) -> Result<(), Fatal<Types>> {
         let term = self.leadership.borrow().term;
-        *self.handing_over.lock().unwrap_or_else(PoisonError::into_inner) = Some((term, Instant::now()));
+        *self.leadership_transfer.lock().unwrap_or_else(PoisonError::into_inner) = Some((term, Instant::now()));
         tokio::time::sleep(WRITE_DRAIN_DELAY).await;
         core.raft.trigger().transfer_leader(to).await
     }
     /// Whether this server is the leader, has applied all entries of earlier terms, and is not transferring leadership.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         let leadership = self.leadership.borrow();
-        let handing_over = *self.handing_over.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_over = |(term, since): (u64, Instant)| term != leadership.term || since.elapsed() >= TRANSFER_EXPIRY;
-        leadership.leading && handing_over.is_none_or(is_over)
+        let transfer = *self.leadership_transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_ended = |(term, since): (u64, Instant)| term != leadership.term || since.elapsed() >= TRANSFER_EXPIRY;
+        leadership.is_leader && transfer.is_none_or(has_ended)
     }
 
     /// Awaits work that needs a quorum. Without one it would never finish, so this returns `None` once this server is
@@ -224,8 +229,8 @@ impl NodeShared {
         let mut work = std::pin::pin!(work);
         loop {
             match tokio::time::timeout(LEADERSHIP_CHECK_INTERVAL, work.as_mut()).await {
-                Ok(done) => return Some(done),
-                Err(_) if !self.leadership.borrow().leading => return None,
+                Ok(output) => return Some(output),
+                Err(_) if !self.leadership.borrow().is_leader => return None,
                 Err(_) => {}
             }
         }
@@ -233,27 +238,30 @@ impl NodeShared {
 
     /// The newest entry that a server acknowledged in a term of this leader.
     pub(crate) fn acknowledged(&self, server: ServerId, term: u64) -> Option<LogId> {
-        let all = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(&server).filter(|(entry_term, _)| *entry_term == term).and_then(|(_, last)| *last)
+        let by_server = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
+        by_server.get(&server).filter(|(entry_term, _)| *entry_term == term).and_then(|(_, last)| *last)
     }
-    pub(crate) fn acknowledge(&self, server: ServerId, term: u64, last: Option<LogId>) {
-        let mut all = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = all.entry(server).or_default();
-        *known = if known.0 == term { (term, known.1.max(last)) } else { (term, last) };
+    pub(crate) fn record_acknowledged(&self, server: ServerId, term: u64, last: Option<LogId>) {
+        let mut by_server = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = by_server.entry(server).or_default();
+        *entry = if entry.0 == term { (term, entry.1.max(last)) } else { (term, last) };
     }
     /// Forgets what a server acknowledged, so that it can rejoin with a shorter log.
-    pub(crate) fn forget(&self, server: ServerId) {
+    pub(crate) fn clear_acknowledged(&self, server: ServerId) {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).remove(&server);
     }
 
     /// Runs blocking work off the reactor, or inline in a simulation.
-    pub(crate) async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-        blocking(self.runtime.pool.is_inline(), work).await
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        run_blocking(self.runtime.pool.is_inline(), work).await
     }
 }
 
 /// Runs blocking work on a separate thread, or inline.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     inline: bool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {

@@ -10,9 +10,9 @@ use nomadd_state::{CommandSet, State};
 
 use crate::archive::{self, SnapshotHeader};
 use crate::data_dir::recovery_advice;
-use crate::disk::{Disk, DiskFile, Open};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{OpenError, SnapshotError};
-use crate::fsm::Applied;
+use crate::fsm::AppliedState;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, log_id};
 
 /// The previous snapshot is retained as a fallback in case the newest is corrupt.
@@ -37,19 +37,19 @@ impl SnapshotFile {
 pub(crate) struct Snapshots {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    commands: CommandSet,
+    command_set: CommandSet,
     /// The retained snapshots, oldest first.
     retained: Mutex<Vec<SnapshotFile>>,
 }
 
 /// The header of a snapshot of what is applied.
-pub(crate) fn header(applied: &Applied, created: Time) -> SnapshotHeader {
+pub(crate) fn header(applied: &AppliedState, created: Time) -> SnapshotHeader {
     SnapshotHeader {
-        index: applied.last.map_or(0, |id| id.index),
-        term: applied.last.map_or(0, |id| id.leader_id.term),
+        index: applied.last_log_id.map_or(0, |id| id.index),
+        term: applied.last_log_id.map_or(0, |id| id.leader_id.term),
         created,
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        empty: applied.last.is_none(),
+        empty: applied.last_log_id.is_none(),
         membership_at: applied.membership.log_id().map(|id| (id.index, id.leader_id.term)),
         servers: applied.membership.membership().into(),
     }
@@ -57,16 +57,16 @@ pub(crate) fn header(applied: &Applied, created: Time) -> SnapshotHeader {
 
 /// Converts a header into openraft's metadata.
 fn meta(header: &SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
-    let membership = header.servers.clone().membership().map_err(SnapshotError::Damaged)?;
-    let at: Option<LogId> = header.membership_at.map(|(index, term)| log_id(term, index));
+    let membership = header.servers.clone().into_membership().map_err(SnapshotError::Damaged)?;
+    let membership_log_id: Option<LogId> = header.membership_at.map(|(index, term)| log_id(term, index));
     Ok(SnapshotMeta {
         last_log_id: (!header.empty).then(|| log_id(header.term, header.index)),
-        last_membership: StoredMembership::new(at, membership),
+        last_membership: StoredMembership::new(membership_log_id, membership),
     })
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
-    move |source| OpenError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    move |source| OpenError::Io { operation, path: path.to_owned(), source }
 }
 
 impl Snapshots {
@@ -74,8 +74,8 @@ impl Snapshots {
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
-        commands: CommandSet,
-    ) -> Result<(Self, Option<Applied>), OpenError> {
+        command_set: CommandSet,
+    ) -> Result<(Self, Option<AppliedState>), OpenError> {
         disk.create_directory(directory).map_err(io_error("create", directory))?;
         let mut names = Vec::new();
         for name in disk.list(directory).map_err(io_error("read", directory))? {
@@ -92,22 +92,22 @@ impl Snapshots {
         let count = names.len();
         for (index, name) in names.iter().enumerate() {
             let path = directory.join(name);
-            let unusable = |source| {
-                let next = match intact {
-                    Some(before) => format!("remove it, and the server starts from {before}"),
+            let to_open_error = |source| {
+                let advice = match intact {
+                    Some(older) => format!("remove it, and the server starts from {older}"),
                     None => format!("replace it with an intact copy; or, {}", recovery_advice(directory)),
                 };
-                OpenError::Snapshot { path: path.clone(), next, source }
+                OpenError::Snapshot { path: path.clone(), advice, source }
             };
-            let file = disk.open(&path, Open::Read).map_err(io_error("open", &path))?;
+            let file = disk.open(&path, OpenMode::Read).map_err(io_error("open", &path))?;
             let size = file.length().map_err(io_error("read", &path))?;
             let mut reader = FileReader::new(file);
             if index + 1 == count {
-                let (header, state) = archive::read(&mut reader, u64::MAX, commands).map_err(unusable)?;
-                let meta = meta(&header).map_err(unusable)?;
-                newest = Some(Applied {
+                let (header, state) = archive::read(&mut reader, u64::MAX, command_set).map_err(to_open_error)?;
+                let meta = meta(&header).map_err(to_open_error)?;
+                newest = Some(AppliedState {
                     state: Arc::new(state),
-                    last: meta.last_log_id,
+                    last_log_id: meta.last_log_id,
                     membership: meta.last_membership.clone(),
                     restoring: false,
                 });
@@ -131,7 +131,7 @@ impl Snapshots {
                 retained.push(SnapshotFile { meta, path: path.clone(), size });
             }
         }
-        Ok((Self { disk, directory: directory.to_owned(), commands, retained: Mutex::new(retained) }, newest))
+        Ok((Self { disk, directory: directory.to_owned(), command_set, retained: Mutex::new(retained) }, newest))
     }
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
@@ -141,8 +141,8 @@ impl Snapshots {
         &self.directory
     }
     /// The newest command set (a numbered group of Raft commands) that this server can apply.
-    pub(crate) const fn commands(&self) -> CommandSet {
-        self.commands
+    pub(crate) const fn command_set(&self) -> CommandSet {
+        self.command_set
     }
     fn retained(&self) -> MutexGuard<'_, Vec<SnapshotFile>> {
         self.retained.lock().unwrap_or_else(PoisonError::into_inner)
@@ -156,21 +156,21 @@ impl Snapshots {
     }
 
     /// Writes a snapshot of the applied state, or returns the newest one if it is already up to date.
-    pub(crate) fn write(&self, applied: &Applied, created: Time) -> Result<SnapshotFile, SnapshotError> {
-        if let Some(newest) = self.newest().filter(|newest| newest.meta.last_log_id >= applied.last) {
+    pub(crate) fn write(&self, applied: &AppliedState, created: Time) -> Result<SnapshotFile, SnapshotError> {
+        if let Some(newest) = self.newest().filter(|newest| newest.meta.last_log_id >= applied.last_log_id) {
             return Ok(newest);
         }
-        self.put(applied, created)
+        self.write_new(applied, created)
     }
 
     /// Writes a snapshot even if an equally new one exists, and deletes all others.
-    pub(crate) fn rewrite(&self, applied: &Applied, created: Time) -> Result<SnapshotFile, SnapshotError> {
-        let file = self.put(applied, created)?;
+    pub(crate) fn rewrite(&self, applied: &AppliedState, created: Time) -> Result<SnapshotFile, SnapshotError> {
+        let file = self.write_new(applied, created)?;
         self.keep_only_newest();
         Ok(file)
     }
 
-    fn put(&self, applied: &Applied, created: Time) -> Result<SnapshotFile, SnapshotError> {
+    fn write_new(&self, applied: &AppliedState, created: Time) -> Result<SnapshotFile, SnapshotError> {
         if applied.restoring {
             return Err(SnapshotError::Restoring);
         }
@@ -181,24 +181,24 @@ impl Snapshots {
             Ok(size) => size,
             Err(error) => {
                 // Remove the partial file to free its space.
-                let _leftover = self.disk.remove(&temporary);
+                let _best_effort = self.disk.remove(&temporary);
                 return Err(error);
             }
         };
         let renamed = self.disk.rename(&temporary, &path).and_then(|()| self.disk.sync_directory(&self.directory));
         if let Err(source) = renamed {
             // The caller gets an error, so the next start must not use this file: it may hold a restored state.
-            if !self.retained().iter().any(|known| known.path == path) {
-                let _leftover = self.disk.remove(&path).and_then(|()| self.disk.sync_directory(&self.directory));
+            if !self.retained().iter().any(|existing| existing.path == path) {
+                let _best_effort = self.disk.remove(&path).and_then(|()| self.disk.sync_directory(&self.directory));
             }
-            return Err(SnapshotError::Io { what: "rename the snapshot into place", source });
+            return Err(SnapshotError::Io { operation: "rename the snapshot into place", source });
         }
         let file = SnapshotFile { meta: meta(&header)?, path, size };
         let mut retained = self.retained();
-        retained.retain(|known| known.path != file.path);
+        retained.retain(|existing| existing.path != file.path);
         retained.push(file.clone());
         // Concurrent snapshots can finish out of order.
-        retained.sort_by_key(|known| known.meta.last_log_id);
+        retained.sort_by_key(|existing| existing.meta.last_log_id);
         while retained.len() > MAX_RETAINED {
             let old = retained.remove(0);
             if let Err(error) = self.disk.remove(&old.path) {
@@ -210,9 +210,9 @@ impl Snapshots {
 
     /// Reads the state of a snapshot.
     pub(crate) fn read(&self, file: &SnapshotFile) -> Result<State, SnapshotError> {
-        let io_error = |source| SnapshotError::Io { what: "open the snapshot", source };
-        let mut reader = FileReader::new(self.disk.open(&file.path, Open::Read).map_err(io_error)?);
-        archive::read(&mut reader, u64::MAX, self.commands).map(|(_, state)| state)
+        let io_error = |source| SnapshotError::Io { operation: "open the snapshot", source };
+        let mut reader = FileReader::new(self.disk.open(&file.path, OpenMode::Read).map_err(io_error)?);
+        archive::read(&mut reader, u64::MAX, self.command_set).map(|(_, state)| state)
     }
 
     /// Renames a received snapshot into place and deletes the older ones, to which the log no longer connects. A
@@ -223,12 +223,12 @@ impl Snapshots {
         }
         let term = file.meta.last_log_id.map_or(0, |id| id.leader_id.term);
         let path = self.directory.join(format!("{:020}-{term}.snapshot", file.index()));
-        let io_error = |source| SnapshotError::Io { what: "rename the leader's snapshot into place", source };
+        let io_error = |source| SnapshotError::Io { operation: "rename the leader's snapshot into place", source };
         self.disk.rename(&file.path, &path).map_err(io_error)?;
         self.disk.sync_directory(&self.directory).map_err(io_error)?;
         let adopted = SnapshotFile { path, ..file.clone() };
         let mut retained = self.retained();
-        retained.retain(|known| known.path != adopted.path);
+        retained.retain(|existing| existing.path != adopted.path);
         retained.push(adopted.clone());
         drop(retained);
         self.keep_only_newest();
@@ -247,9 +247,9 @@ impl Snapshots {
     }
 
     fn write_temporary(&self, path: &Path, state: &State, header: &SnapshotHeader) -> Result<u64, SnapshotError> {
-        let io_error = |source| SnapshotError::Io { what: "write the snapshot", source };
-        let file = self.disk.open(path, Open::Create).map_err(io_error)?;
-        let mut writer = io::BufWriter::with_capacity(1 << 20, FileWriter { file: Arc::clone(&file), at: 0 });
+        let io_error = |source| SnapshotError::Io { operation: "write the snapshot", source };
+        let file = self.disk.open(path, OpenMode::Create).map_err(io_error)?;
+        let mut writer = io::BufWriter::with_capacity(1 << 20, FileWriter { file: Arc::clone(&file), offset: 0 });
         let size = archive::write(state, header, &mut writer)?;
         writer.flush().map_err(io_error)?;
         file.sync().map_err(io_error)?;
@@ -258,18 +258,18 @@ impl Snapshots {
 }
 
 /// Verifies a snapshot and returns its openraft metadata.
-pub(crate) fn check(file: Arc<dyn DiskFile>) -> Result<SnapshotMeta, SnapshotError> {
+pub(crate) fn verify(file: Arc<dyn DiskFile>) -> Result<SnapshotMeta, SnapshotError> {
     meta(&archive::inspect(FileReader::new(file))?.header)
 }
 
 struct FileWriter {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    offset: u64,
 }
 impl Write for FileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, self.at)?;
-        self.at += bytes.len() as u64;
+        self.file.write_at(bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
         Ok(bytes.len())
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -280,27 +280,27 @@ impl Write for FileWriter {
 /// A buffered reader over a [`DiskFile`].
 pub(crate) struct FileReader {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    offset: u64,
     buffer: Vec<u8>,
-    used: usize,
+    consumed: usize,
 }
 impl FileReader {
     pub(crate) const fn new(file: Arc<dyn DiskFile>) -> Self {
-        Self { file, at: 0, buffer: Vec::new(), used: 0 }
+        Self { file, offset: 0, buffer: Vec::new(), consumed: 0 }
     }
 }
 impl Read for FileReader {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.used == self.buffer.len() {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.consumed == self.buffer.len() {
             self.buffer.resize(1 << 20, 0);
-            let read = self.file.read_at(&mut self.buffer, self.at)?;
+            let read = self.file.read_at(&mut self.buffer, self.offset)?;
             self.buffer.truncate(read);
-            self.at += read as u64;
-            self.used = 0;
+            self.offset += read as u64;
+            self.consumed = 0;
         }
-        let count = into.len().min(self.buffer.len() - self.used);
-        into[..count].copy_from_slice(&self.buffer[self.used..self.used + count]);
-        self.used += count;
+        let count = buf.len().min(self.buffer.len() - self.consumed);
+        buf[..count].copy_from_slice(&self.buffer[self.consumed..self.consumed + count]);
+        self.consumed += count;
         Ok(count)
     }
 }

@@ -15,7 +15,7 @@ use crate::error::ProposeError;
 const CACHE_NANOS: i64 = 50_000_000;
 /// Essential writes need only an eighth of the usual free space. Otherwise no task would start after a reboot with a
 /// nearly full disk.
-const UPKEEP_DIVISOR: u64 = 8;
+const ESSENTIAL_DIVISOR: u64 = 8;
 
 /// A byte count that displays in binary units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,55 +34,55 @@ impl fmt::Display for Size {
 
 /// The priority of a write when disk space is low.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum WritePriority {
     /// It keeps existing jobs running.
-    Upkeep,
+    Essential,
     /// Any other write.
-    Other,
+    Normal,
 }
 
-impl Purpose {
+impl WritePriority {
     /// Node updates and the resulting evaluations and plans are essential.
-    pub(crate) const fn of(command: &Command) -> Self {
+    pub(crate) const fn for_command(command: &Command) -> Self {
         match command {
             Command::NodeRegister(_)
             | Command::NodeStatus(_)
             | Command::NodeEvents(_)
             | Command::AllocationClientUpdate(_)
             | Command::EvaluationUpsert(_)
-            | Command::PlanResults(_) => Self::Upkeep,
-            _ => Self::Other,
+            | Command::PlanResults(_) => Self::Essential,
+            _ => Self::Normal,
         }
     }
 }
 
 /// Monitors the free space of the data directory.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct SpaceMonitor {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// The bytes that must be free for a normal write.
-    needed: u64,
+    min_free: u64,
     free: AtomicU64,
     checked_at: AtomicI64,
     /// Whether the last write of each priority was rejected.
     is_rejecting: [AtomicBool; 2],
 }
 
-impl Space {
-    pub(crate) const fn new(disk: Arc<dyn Disk>, path: PathBuf, needed: u64) -> Self {
+impl SpaceMonitor {
+    pub(crate) const fn new(disk: Arc<dyn Disk>, path: PathBuf, min_free: u64) -> Self {
         let is_rejecting = [AtomicBool::new(false), AtomicBool::new(false)];
-        Self { disk, path, needed, free: AtomicU64::new(0), checked_at: AtomicI64::new(0), is_rejecting }
+        Self { disk, path, min_free, free: AtomicU64::new(0), checked_at: AtomicI64::new(0), is_rejecting }
     }
 
     /// Fails if there is too little free space for a write of this priority.
-    pub(crate) fn require_space(&self, purpose: Purpose, now: Time) -> Result<(), ProposeError> {
-        let needed = match purpose {
-            Purpose::Upkeep => self.needed / UPKEEP_DIVISOR,
-            Purpose::Other => self.needed,
+    pub(crate) fn require_space(&self, priority: WritePriority, now: Time) -> Result<(), ProposeError> {
+        let needed = match priority {
+            WritePriority::Essential => self.min_free / ESSENTIAL_DIVISOR,
+            WritePriority::Normal => self.min_free,
         };
         let free = self.free(now);
-        let is_first_rejection = self.record_rejection(purpose, free < needed);
+        let is_first_rejection = self.record_rejection(priority, free < needed);
         if free >= needed {
             return Ok(());
         }
@@ -96,16 +96,16 @@ impl Space {
 
     /// Records whether a write is rejected. Returns true for the first rejection after an accepted write of that
     /// priority.
-    fn record_rejection(&self, purpose: Purpose, is_rejecting: bool) -> bool {
-        !self.is_rejecting[purpose as usize].swap(is_rejecting, Ordering::Relaxed) && is_rejecting
+    fn record_rejection(&self, priority: WritePriority, is_rejecting: bool) -> bool {
+        !self.is_rejecting[priority as usize].swap(is_rejecting, Ordering::Relaxed) && is_rejecting
     }
 
     /// The free bytes. Cached for 50 ms, except while space is low.
     fn free(&self, now: Time) -> u64 {
         let mut free = self.free.load(Ordering::Relaxed);
         let age = now.0.saturating_sub(self.checked_at.load(Ordering::Relaxed));
-        if free < self.needed || !(0..CACHE_NANOS).contains(&age) {
-            match self.disk.free(&self.path) {
+        if free < self.min_free || !(0..CACHE_NANOS).contains(&age) {
+            match self.disk.free_bytes(&self.path) {
                 Ok(found) => free = found,
                 Err(error) => {
                     // If the file system is broken, the write itself will fail.
@@ -128,42 +128,42 @@ mod tests {
     use crate::disk::{Faults, FaultyDisk, RealDisk};
 
     /// A space check on a disk whose free space the test controls.
-    fn space(needed: u64) -> (Space, Arc<Faults>) {
+    fn space(needed: u64) -> (SpaceMonitor, Arc<Faults>) {
         let faults = Arc::new(Faults::default());
         let disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk::default()), Arc::clone(&faults)));
-        (Space::new(disk, "/".into(), needed), faults)
+        (SpaceMonitor::new(disk, "/".into(), needed), faults)
     }
 
     #[test]
-    fn writes_are_refused_below_the_limit_and_taken_again_above_it() {
+    fn writes_are_rejected_below_the_limit_and_accepted_above_it() {
         let (space, faults) = space(1000);
-        let write = |now| space.require_space(Purpose::Other, Time(now)).map_err(|error| error.to_string());
-        faults.free.store(1000, Ordering::SeqCst);
+        let write = |now| space.require_space(WritePriority::Normal, Time(now)).map_err(|error| error.to_string());
+        faults.free_bytes.store(1000, Ordering::SeqCst);
         assert_eq!(write(1), Ok(()));
-        faults.free.store(999, Ordering::SeqCst);
+        faults.free_bytes.store(999, Ordering::SeqCst);
         assert_eq!(write(2), Ok(()), "the cached value is still used");
-        let refused = write(CACHE_NANOS + 1).unwrap_err();
-        assert!(refused.contains("999 bytes free, 1000 bytes needed"), "{refused}");
-        faults.free.store(2000, Ordering::SeqCst);
+        let message = write(CACHE_NANOS + 1).unwrap_err();
+        assert!(message.contains("999 bytes free, 1000 bytes needed"), "{message}");
+        faults.free_bytes.store(2000, Ordering::SeqCst);
         assert_eq!(write(CACHE_NANOS + 2), Ok(()), "the cache is bypassed while space is low");
     }
 
     #[test]
     fn rejection_is_logged_once_until_a_write_succeeds() {
         let (space, _) = space(1000);
-        let is_first_rejection = |is_rejecting| space.record_rejection(Purpose::Other, is_rejecting);
+        let is_first_rejection = |is_rejecting| space.record_rejection(WritePriority::Normal, is_rejecting);
         assert_eq!([false, true, true, false, true].map(is_first_rejection), [false, true, false, false, true]);
-        assert!(space.record_rejection(Purpose::Upkeep, true), "each priority is tracked separately");
+        assert!(space.record_rejection(WritePriority::Essential, true), "each priority is tracked separately");
     }
 
     #[test]
     fn rejection_names_the_space_that_the_write_needs() {
         let (space, faults) = space(256 << 20);
-        faults.free.store(31 << 20, Ordering::SeqCst);
-        let upkeep = Command::NodeStatus(NodeStatusSet::default());
-        for (command, needed) in [(upkeep, "32.0 MiB"), (Command::Noop, "256.0 MiB")] {
-            let refused = space.require_space(Purpose::of(&command), Time(1)).unwrap_err().to_string();
-            assert!(refused.contains(&format!("31.0 MiB free, {needed} needed")), "{refused}");
+        faults.free_bytes.store(31 << 20, Ordering::SeqCst);
+        let essential = Command::NodeStatus(NodeStatusSet::default());
+        for (command, needed) in [(essential, "32.0 MiB"), (Command::Noop, "256.0 MiB")] {
+            let error = space.require_space(WritePriority::for_command(&command), Time(1)).unwrap_err().to_string();
+            assert!(error.contains(&format!("31.0 MiB free, {needed} needed")), "{error}");
         }
     }
 }

@@ -19,6 +19,6 @@ impl Scratch {
 }
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.0);
+        let _best_effort = std::fs::remove_dir_all(&self.0);
     }
 }

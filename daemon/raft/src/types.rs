@@ -66,7 +66,7 @@ impl Proposal {
         Self { stored, decoded: None }
     }
     /// Takes the decoded command. It is available only once, and only in the proposing process.
-    pub(crate) fn take(&self) -> Option<(Time, Command)> {
+    pub(crate) fn take_decoded(&self) -> Option<(Time, Command)> {
         self.decoded.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -23,7 +23,7 @@ struct Waiter {
 #[derive(Debug)]
 pub(crate) struct Watchers {
     shards: Box<[Mutex<BTreeMap<u64, Waiter>>]>,
-    next: AtomicU64,
+    next_id: AtomicU64,
     /// The number of watchers of single objects; the leader always watches some tables. The lock guarantees that a
     /// watcher added after a read of this count sees the state published before that read.
     count: Mutex<usize>,
@@ -42,7 +42,7 @@ fn is_table(key: &WatchKey) -> bool {
 impl Default for Watchers {
     fn default() -> Self {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
-        Self { shards, next: AtomicU64::new(0), count: Mutex::default() }
+        Self { shards, next_id: AtomicU64::new(0), count: Mutex::default() }
     }
 }
 
@@ -61,7 +61,7 @@ impl Watchers {
         let wake = Arc::new(Notify::new());
         let mut registrations = Vec::new();
         for key in keys {
-            let (id, shard_index) = (self.next.fetch_add(1, Ordering::Relaxed), shard(&key));
+            let (id, shard_index) = (self.next_id.fetch_add(1, Ordering::Relaxed), shard(&key));
             self.shard(shard_index).insert(id, Waiter { key, wake: Arc::clone(&wake) });
             registrations.push((shard_index, id));
         }
@@ -125,31 +125,31 @@ mod tests {
 
     use super::*;
 
-    fn woken(watcher: &Watcher) -> bool {
+    fn is_woken(watcher: &Watcher) -> bool {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         std::pin::pin!(watcher.changed()).poll(&mut context).is_ready()
     }
 
     #[test]
-    fn a_change_wakes_exactly_those_who_watch_its_key() {
+    fn change_wakes_only_the_watchers_of_its_key() {
         let watchers = Arc::new(Watchers::default());
         let jobs = watchers.watch([WatchKey::Table(Table::Jobs)]);
         let node = watchers.watch([WatchKey::Node(NodeId([1; 16])), WatchKey::Table(Table::Jobs)]);
         let other = watchers.watch([WatchKey::Node(NodeId([2; 16]))]);
         watchers.wake(vec![WatchKey::Node(NodeId([1; 16])); 2]);
-        assert!(!woken(&jobs));
-        assert!(woken(&node));
-        assert!(!woken(&node), "only once");
+        assert!(!is_woken(&jobs));
+        assert!(is_woken(&node));
+        assert!(!is_woken(&node), "only once");
         watchers.wake(vec![WatchKey::Table(Table::Jobs)]);
-        assert!(woken(&jobs));
-        assert!(woken(&node));
-        assert!(!woken(&other));
+        assert!(is_woken(&jobs));
+        assert!(is_woken(&node));
+        assert!(!is_woken(&other));
         watchers.wake_all();
-        assert!(woken(&other));
+        assert!(is_woken(&other));
     }
 
     #[test]
-    fn a_dropped_watcher_leaves_nothing_behind() {
+    fn dropped_watcher_is_unregistered() {
         let watchers = Arc::new(Watchers::default());
         drop(watchers.watch([WatchKey::Node(NodeId([1; 16])), WatchKey::Table(Table::Jobs)]));
         assert!(*watchers.count() == 0 && (0..SHARDS).all(|index| watchers.shard(index).is_empty()));

@@ -14,13 +14,13 @@ use crate::membership::ServerId;
 use crate::types::{Entry, LogId, Vote, log_id};
 
 /// The maximum bytes of entries in one append, unless a single entry is larger.
-pub(crate) const BATCH: u64 = 1 << 20;
+pub(crate) const MAX_APPEND_BYTES: u64 = 1 << 20;
 /// The maximum bytes of a snapshot in one message.
-pub(crate) const CHUNK: usize = 1 << 20;
+pub(crate) const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// The header of every request: sender and recipient.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     pub(crate) from: ServerId,
     pub(crate) to: ServerId,
     /// The sender's name and address, from its own configuration.
@@ -33,7 +33,8 @@ pub(crate) struct Head {
     pub(crate) instance: u64,
     /// The index of the sender's latest membership.
     #[serde(default)]
-    pub(crate) membership: Option<u64>,
+    #[serde(rename = "membership")]
+    pub(crate) membership_index: Option<u64>,
 }
 
 /// A vote on the wire.
@@ -56,60 +57,65 @@ impl From<WireVote> for Vote {
 
 /// The id of a log entry on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WireId {
+pub(crate) struct WireLogId {
     term: u64,
     index: u64,
 }
-impl From<LogId> for WireId {
+impl From<LogId> for WireLogId {
     fn from(id: LogId) -> Self {
         Self { term: id.leader_id.term, index: id.index }
     }
 }
-impl From<WireId> for LogId {
-    fn from(id: WireId) -> Self {
+impl From<WireLogId> for LogId {
+    fn from(id: WireLogId) -> Self {
         log_id(id.term, id.index)
     }
 }
-pub(crate) fn wire_id(id: Option<LogId>) -> Option<WireId> {
-    id.map(WireId::from)
+pub(crate) fn wire_id(id: Option<LogId>) -> Option<WireLogId> {
+    id.map(WireLogId::from)
 }
-pub(crate) fn from_wire_id(id: Option<WireId>) -> Option<LogId> {
+pub(crate) fn from_wire_id(id: Option<WireLogId>) -> Option<LogId> {
     id.map(LogId::from)
 }
 
 /// The header that precedes the entries of an append.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct AppendHead {
-    pub(crate) head: Head,
+pub(crate) struct AppendHeader {
+    #[serde(rename = "head")]
+    pub(crate) header: Header,
     /// The pipeline of this append; `sequence` is its position there. Stream 0 is unordered.
     #[serde(default)]
     pub(crate) stream: u64,
     #[serde(default)]
-    pub(crate) place: u64,
+    #[serde(rename = "place")]
+    pub(crate) sequence: u64,
     pub(crate) vote: WireVote,
     #[serde(default)]
-    pub(crate) previous: Option<WireId>,
+    pub(crate) previous: Option<WireLogId>,
     #[serde(default)]
-    pub(crate) committed: Option<WireId>,
+    pub(crate) committed: Option<WireLogId>,
 }
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     /// All entries are durable.
-    Done,
+    #[serde(rename = "Done")]
+    Success,
     /// The preceding entry is missing or differs.
     Conflict,
     /// There is a newer leader.
-    Newer(WireVote),
+    #[serde(rename = "Newer")]
+    HigherVote(WireVote),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct WireVoteRequest {
-    pub(crate) head: Head,
+    #[serde(rename = "head")]
+    pub(crate) header: Header,
     pub(crate) vote: WireVote,
     #[serde(default)]
-    pub(crate) last: Option<WireId>,
+    pub(crate) last: Option<WireLogId>,
     #[serde(default)]
     pub(crate) transfer: bool,
 }
@@ -118,16 +124,17 @@ pub(crate) struct WireVoteResponse {
     pub(crate) vote: WireVote,
     pub(crate) granted: bool,
     #[serde(default)]
-    pub(crate) last: Option<WireId>,
+    pub(crate) last: Option<WireLogId>,
 }
 
 /// A chunk of a snapshot. An empty chunk polls for progress.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SnapshotChunk {
-    pub(crate) head: Head,
+    #[serde(rename = "head")]
+    pub(crate) header: Header,
     pub(crate) vote: WireVote,
     #[serde(default)]
-    pub(crate) last: Option<WireId>,
+    pub(crate) last: Option<WireLogId>,
     /// The snapshot's total size in bytes.
     pub(crate) size: u64,
     /// The CRC-32C of the whole snapshot.
@@ -143,27 +150,43 @@ pub(crate) struct SnapshotChunk {
 pub(crate) struct SnapshotChunkResponse {
     pub(crate) vote: WireVote,
     /// The offset that the receiver needs next.
-    pub(crate) want: u64,
+    #[serde(rename = "want")]
+    pub(crate) next_offset: u64,
     /// Whether it is installed.
     #[serde(default)]
     pub(crate) installed: bool,
     /// Why the transfer or installation failed.
     #[serde(default)]
-    pub(crate) failed: Option<String>,
+    #[serde(rename = "failed")]
+    pub(crate) error: Option<String>,
 }
 
-/// The control messages, sent as `RaftTransfer`.
+/// The control messages, sent as `RaftControl`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum ControlMessage {
     /// The leader transfers leadership to a server.
     #[serde(rename = "Lead")]
-    TransferLeader { head: Head, vote: WireVote, to: ServerId, last: Option<WireId> },
+    TransferLeader {
+        #[serde(rename = "head")]
+        header: Header,
+        vote: WireVote,
+        to: ServerId,
+        last: Option<WireLogId>,
+    },
     /// Asks a server to identify itself. The header's `to` is ignored.
     #[serde(rename = "Who")]
-    Identify { head: Head },
+    Identify {
+        #[serde(rename = "head")]
+        header: Header,
+    },
     /// Tells a server that it is excluded, and why.
     #[serde(rename = "Out")]
-    Exclude { head: Head, refusal: Refusal },
+    Exclude {
+        #[serde(rename = "head")]
+        header: Header,
+        #[serde(rename = "refusal")]
+        rejection: Rejection,
+    },
 }
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ControlResponse {
@@ -174,13 +197,15 @@ pub(crate) struct ControlResponse {
     pub(crate) instance: u64,
     /// Its last entry.
     #[serde(default)]
-    pub(crate) last: Option<WireId>,
+    pub(crate) last: Option<WireLogId>,
     /// Why it is excluded, if it is.
     #[serde(default)]
-    pub(crate) refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub(crate) exclusion: Option<String>,
     /// Why a requested leadership transfer failed.
     #[serde(default)]
-    pub(crate) reason: Option<String>,
+    #[serde(rename = "reason")]
+    pub(crate) transfer_error: Option<String>,
 }
 
 /// Why a request is rejected or a server is excluded.
@@ -189,9 +214,11 @@ pub(crate) enum RejectReason {
     /// It is not a member: it was removed, or has another member's name or address. It may join later with its data.
     Removed,
     /// It has lost acknowledged entries.
-    Lost,
+    #[serde(rename = "Lost")]
+    LostLog,
     /// Another process has the same id.
-    Cloned,
+    #[serde(rename = "Cloned")]
+    DuplicateId,
     /// The request was meant for another server.
     #[serde(rename = "Stranger")]
     WrongServer,
@@ -200,47 +227,51 @@ pub(crate) enum RejectReason {
     Unavailable,
 }
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refusal {
-    pub(crate) why: RejectReason,
+pub(crate) struct Rejection {
+    #[serde(rename = "why")]
+    pub(crate) reason: RejectReason,
     /// The message for the operator.
-    pub(crate) text: String,
+    #[serde(rename = "text")]
+    pub(crate) message: String,
 }
 
 /// A response or a rejection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reply<T> {
-    Yes(T),
-    No(Refusal),
+    #[serde(rename = "Yes")]
+    Accepted(T),
+    #[serde(rename = "No")]
+    Rejected(Rejection),
 }
 
 /// Encodes an append: the length-prefixed header, then each entry with a length prefix.
-pub(crate) fn write_append(head: &AppendHead, entries: &[Entry]) -> Result<Vec<u8>, RpcError> {
+pub(crate) fn write_append(header: &AppendHeader, entries: &[Entry]) -> Result<Vec<u8>, RpcError> {
     let codec_error = |error| RpcError::Codec(CodecError::Encode(error));
-    let head = encode(head)?;
+    let header = encode(header)?;
     let mut stored = Vec::with_capacity(entries.len());
-    let mut size = 4 + head.len();
+    let mut size = 4 + header.len();
     for entry in entries {
-        let encoded = record::entry(entry).map_err(codec_error)?;
-        size += 4 + encoded.head.len() + encoded.payload.len();
+        let encoded = record::encode_entry(entry).map_err(codec_error)?;
+        size += 4 + encoded.header.len() + encoded.payload.len();
         stored.push(encoded);
     }
     let mut bytes = Vec::with_capacity(size);
-    bytes.extend_from_slice(&(head.len() as u32).to_le_bytes());
-    bytes.extend_from_slice(&head);
+    bytes.extend_from_slice(&(header.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(&header);
     for encoded in stored {
-        bytes.extend_from_slice(&((encoded.head.len() + encoded.payload.len()) as u32).to_le_bytes());
-        bytes.extend_from_slice(&encoded.head);
+        bytes.extend_from_slice(&((encoded.header.len() + encoded.payload.len()) as u32).to_le_bytes());
+        bytes.extend_from_slice(&encoded.header);
         bytes.extend_from_slice(&encoded.payload);
     }
     Ok(bytes)
 }
 
 /// Decodes an append.
-pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHead, Vec<Entry>), String> {
+pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHeader, Vec<Entry>), String> {
     let truncated = || "the append request is truncated".to_owned();
     let (length, rest) = request.split_first_chunk::<4>().ok_or_else(truncated)?;
-    let (head, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(truncated)?;
-    let head: AppendHead = decode(head).map_err(|error| error.to_string())?;
+    let (header, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(truncated)?;
+    let header: AppendHeader = decode(header).map_err(|error| error.to_string())?;
     // One copy for all entries, which then share it.
     let mut rest = Bytes::copy_from_slice(rest);
     let mut entries: Vec<Entry> = Vec::new();
@@ -251,14 +282,14 @@ pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHead, Vec<Entry>), St
             return Err(truncated());
         }
         let mut body = rest.split_to(4 + length);
-        let entry = record::read_shared(&body.split_off(4))?;
-        let expected = entries.last().map(|before| before.log_id.index + 1);
+        let entry = record::decode_entry_zero_copy(&body.split_off(4))?;
+        let expected = entries.last().map(|previous| previous.log_id.index + 1);
         if expected.is_some_and(|expected| expected != entry.log_id.index) {
             return Err(format!("entry {} of the append is out of order", entry.log_id.index));
         }
         entries.push(entry);
     }
-    Ok((head, entries))
+    Ok((header, entries))
 }
 
 /// Reads any other request.
@@ -279,18 +310,19 @@ mod tests {
             log_id: log_id(3, index),
             payload: EntryPayload::Normal(Proposal::stored(Bytes::from(vec![7; index as usize]))),
         };
-        let head = AppendHead { stream: 4, place: 2, previous: Some(log_id(2, 9).into()), ..AppendHead::default() };
+        let head =
+            AppendHeader { stream: 4, sequence: 2, previous: Some(log_id(2, 9).into()), ..AppendHeader::default() };
         let entries: Vec<Entry> = (10..20).map(entry).collect();
         let bytes = write_append(&head, &entries).unwrap();
         let (found, read) = read_append(&bytes).unwrap();
-        assert_eq!((found.stream, found.place, from_wire_id(found.previous)), (4, 2, Some(log_id(2, 9))));
+        assert_eq!((found.stream, found.sequence, from_wire_id(found.previous)), (4, 2, Some(log_id(2, 9))));
         assert_eq!(
             read.iter().map(|entry| entry.log_id).collect::<Vec<_>>(),
             (10..20).map(|i| log_id(3, i)).collect::<Vec<_>>()
         );
-        for cut in 0..bytes.len() {
+        for prefix_length in 0..bytes.len() {
             // Only a cut exactly between two entries yields a valid, shorter append.
-            if let Ok((_, fewer)) = read_append(&bytes[..cut]) {
+            if let Ok((_, fewer)) = read_append(&bytes[..prefix_length]) {
                 assert!(fewer.len() < entries.len());
             }
         }
@@ -304,11 +336,13 @@ mod tests {
     fn unknown_fields_are_ignored() {
         #[derive(Serialize)]
         struct Newer {
-            head: Head,
+            #[serde(rename = "head")]
+            header: Header,
             vote: WireVote,
             colour: &'static str,
         }
-        let newer = Newer { head: Head::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
+        let newer =
+            Newer { header: Header::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
         let read: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap();
         assert_eq!((read.vote.term, read.last, read.transfer), (5, None, false));
     }

@@ -69,21 +69,21 @@ fn has_too_many_objects(mut rest: &[u8]) -> bool {
     }
     let max = rest.len() / MIN_BYTES_PER_OBJECT;
     let mut objects = 0;
-    while let Some((&head, after)) = rest.split_first() {
+    while let Some((&marker, after)) = rest.split_first() {
         let length = |bytes: usize| {
             after.get(..bytes).map_or(0, |length| length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
         };
         // The number of bytes after the marker that are not values themselves.
-        let skipped = match head {
+        let skipped = match marker {
             0x80..=0x9f | 0xc0 | 0xdc..=0xdf => {
                 objects += 1;
-                match head {
+                match marker {
                     0xdc | 0xde => 2,
                     0xdd | 0xdf => 4,
                     _ => 0,
                 }
             }
-            0xa0..=0xbf => usize::from(head & 0x1f),
+            0xa0..=0xbf => usize::from(marker & 0x1f),
             0xc4 | 0xd9 => 1 + length(1),
             0xc5 | 0xda => 2 + length(2),
             0xc6 | 0xdb => 4 + length(4),
@@ -112,10 +112,10 @@ fn has_too_many_objects(mut rest: &[u8]) -> bool {
 mod tests {
     use super::*;
     use crate::message::{NodeAllocationUpdateRequest, NodeAllocations, NodeRegisterRequest, ServerHelloResponse};
-    use crate::tunnel::{NodeOrder, TunnelHello};
+    use crate::tunnel::{NodeControlMessage, TunnelHello};
 
     #[test]
-    fn any_bytes_are_decoded_or_refused() {
+    fn decoding_arbitrary_bytes_never_panics() {
         let tunnel = TunnelHello::Reverse { id: [7; 16], node_id: Default::default(), secret: Default::default() };
         let seeds = [
             encode(&NodeRegisterRequest::default()).unwrap(),
@@ -131,12 +131,12 @@ mod tests {
             encode(&tunnel).unwrap(),
         ];
         assert_eq!(decode::<TunnelHello>(&seeds[4]).unwrap(), tunnel);
-        let mut noise = 0x9e37_79b9_u32;
-        let mut random = move |below: usize| {
-            noise ^= noise << 13;
-            noise ^= noise >> 17;
-            noise ^= noise << 5;
-            noise as usize % below.max(1)
+        let mut rng_state = 0x9e37_79b9_u32;
+        let mut random = move |bound: usize| {
+            rng_state ^= rng_state << 13;
+            rng_state ^= rng_state >> 17;
+            rng_state ^= rng_state << 5;
+            rng_state as usize % bound.max(1)
         };
         for round in 0..20_000 {
             let mut bytes = seeds[round % seeds.len()].clone();
@@ -145,8 +145,8 @@ mod tests {
                     0 => bytes.truncate(random(bytes.len() + 1)),
                     1 => bytes.insert(random(bytes.len()), random(256) as u8),
                     _ => {
-                        let at = random(bytes.len());
-                        if let Some(byte) = bytes.get_mut(at) {
+                        let index = random(bytes.len());
+                        if let Some(byte) = bytes.get_mut(index) {
                             *byte = random(256) as u8;
                         }
                     }
@@ -157,12 +157,12 @@ mod tests {
             drop(decode::<NodeAllocations>(&bytes));
             drop(decode::<ServerHelloResponse>(&bytes));
             drop(decode::<TunnelHello>(&bytes));
-            drop(decode::<NodeOrder>(&bytes));
+            drop(decode::<NodeControlMessage>(&bytes));
         }
     }
 
     #[test]
-    fn a_list_that_claims_to_be_endless_takes_no_memory() {
+    fn huge_declared_array_length_does_not_allocate() {
         // A map with the one entry "Updates", whose array claims 2^32 - 1 elements and has none.
         let mut bytes = vec![FORMAT, 0x81, 0xa7];
         bytes.extend(b"Updates");
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn unknown_format_is_reported() {
-        let error = decode::<NodeOrder>(&[2, 0xc0]).unwrap_err();
+        let error = decode::<NodeControlMessage>(&[2, 0xc0]).unwrap_err();
         assert!(error.to_string().contains("has format 2, but this agent supports format 1"), "{error}");
     }
 

@@ -20,7 +20,7 @@ use crate::tunnel::{TUNNEL_BUFFER, Tunnel, TunnelHello};
 #[derive(Debug)]
 pub struct Updates {
     source: Source,
-    ended: Option<RpcError>,
+    end_error: Option<RpcError>,
 }
 
 #[derive(Debug)]
@@ -32,10 +32,10 @@ enum Source {
 impl Updates {
     /// Wraps a bounded channel.
     pub fn new(receiver: mpsc::Receiver<Vec<u8>>) -> Self {
-        Self { source: Source::Channel(receiver), ended: None }
+        Self { source: Source::Channel(receiver), end_error: None }
     }
-    pub(crate) fn network(stream: SubscriptionStream) -> Self {
-        Self { source: Source::Network(Box::new(stream)), ended: None }
+    pub(crate) fn from_network(stream: SubscriptionStream) -> Self {
+        Self { source: Source::Network(Box::new(stream)), end_error: None }
     }
     /// The next message, or `None` when the subscription has ended: subscribe again.
     pub async fn next<T: serde::de::DeserializeOwned>(&mut self) -> Option<Result<T, CodecError>> {
@@ -44,15 +44,15 @@ impl Updates {
             Source::Network(stream) => match stream.next().await? {
                 Ok(bytes) => Some(decode(&bytes)),
                 Err(error) => {
-                    self.ended = Some(error);
+                    self.end_error = Some(error);
                     None
                 }
             },
         }
     }
     /// The error that ended the subscription, after `next` returned `None`. `None` if the server closed it gracefully.
-    pub fn ended(&self) -> Option<&RpcError> {
-        self.ended.as_ref()
+    pub fn end_error(&self) -> Option<&RpcError> {
+        self.end_error.as_ref()
     }
     /// The next message, still encoded, for forwarding.
     pub async fn next_encoded(&mut self) -> Option<Vec<u8>> {
@@ -61,7 +61,7 @@ impl Updates {
             Source::Network(stream) => match stream.next().await? {
                 Ok(bytes) => Some(bytes.to_vec()),
                 Err(error) => {
-                    self.ended = Some(error);
+                    self.end_error = Some(error);
                     None
                 }
             },
@@ -153,8 +153,8 @@ impl Connection for InProcess {
         Ok(Updates::new(receiver))
     }
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError> {
-        let (near, far) = tokio::io::duplex(TUNNEL_BUFFER);
-        self.0.tunnel(&self.1, hello, Box::new(far)).await?;
-        Ok(Box::new(near))
+        let (client_end, server_end) = tokio::io::duplex(TUNNEL_BUFFER);
+        self.0.tunnel(&self.1, hello, Box::new(server_end)).await?;
+        Ok(Box::new(client_end))
     }
 }

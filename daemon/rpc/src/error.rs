@@ -16,13 +16,13 @@ pub enum RpcError {
     },
     /// The host does not respond at all.
     #[error("{address} does not respond")]
-    Silent {
+    Unresponsive {
         /// `HOST:PORT`.
         address: String,
     },
     /// The connection was closed or reset. The call may have taken effect.
     #[error("the connection with {address} was lost: {reason}")]
-    Lost {
+    ConnectionLost {
         /// `HOST:PORT`.
         address: String,
         /// The reason, as far as it is known.
@@ -30,13 +30,13 @@ pub enum RpcError {
     },
     /// The call timed out on a working connection. It may have taken effect.
     #[error("{address} did not respond in time")]
-    Deadline {
+    Timeout {
         /// `HOST:PORT`.
         address: String,
     },
     /// The address cannot be resolved.
     #[error("the address {address:?} cannot be resolved: {reason}")]
-    Address {
+    Unresolvable {
         /// The address as configured.
         address: String,
         /// The resolver's error.
@@ -68,11 +68,11 @@ pub enum RpcError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reachability {
     /// Its agent responded or closed the connection.
-    Answers,
+    Responsive,
     /// The host is up, but the port is closed.
-    Refuses,
+    PortClosed,
     /// The host does not respond.
-    Silent,
+    Unresponsive,
     /// The error says nothing about the host.
     Unknown,
 }
@@ -83,10 +83,10 @@ impl RpcError {
         match self {
             Self::Unreachable
             | Self::ConnectionRefused { .. }
-            | Self::Silent { .. }
-            | Self::Lost { .. }
-            | Self::Deadline { .. }
-            | Self::Address { .. }
+            | Self::Unresponsive { .. }
+            | Self::ConnectionLost { .. }
+            | Self::Timeout { .. }
+            | Self::Unresolvable { .. }
             | Self::NoLeader
             | Self::Busy => true,
             Self::Security { .. } | Self::Refused(_) | Self::Codec(_) => false,
@@ -94,19 +94,24 @@ impl RpcError {
     }
 
     /// Whether the call may have had an effect although it failed.
-    pub const fn may_have_happened(&self) -> bool {
-        matches!(self, Self::Lost { .. } | Self::Deadline { .. } | Self::Silent { .. } | Self::Unreachable)
+    pub const fn may_have_taken_effect(&self) -> bool {
+        matches!(
+            self,
+            Self::ConnectionLost { .. } | Self::Timeout { .. } | Self::Unresponsive { .. } | Self::Unreachable
+        )
     }
 
     /// What the error implies about the peer's host. Only a lack of response suggests that the host is down.
-    pub const fn reach(&self) -> Reachability {
+    pub const fn reachability(&self) -> Reachability {
         match self {
-            Self::ConnectionRefused { .. } => Reachability::Refuses,
-            Self::Silent { .. } => Reachability::Silent,
-            Self::Lost { .. } | Self::Security { .. } | Self::NoLeader | Self::Busy | Self::Refused(_) => {
-                Reachability::Answers
+            Self::ConnectionRefused { .. } => Reachability::PortClosed,
+            Self::Unresponsive { .. } => Reachability::Unresponsive,
+            Self::ConnectionLost { .. } | Self::Security { .. } | Self::NoLeader | Self::Busy | Self::Refused(_) => {
+                Reachability::Responsive
             }
-            Self::Unreachable | Self::Deadline { .. } | Self::Address { .. } | Self::Codec(_) => Reachability::Unknown,
+            Self::Unreachable | Self::Timeout { .. } | Self::Unresolvable { .. } | Self::Codec(_) => {
+                Reachability::Unknown
+            }
         }
     }
 }

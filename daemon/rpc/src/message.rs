@@ -9,7 +9,7 @@ use nomadd_model::{
 use std::collections::BTreeMap;
 
 /// The message of the node event with which a gracefully stopping agent announces that it will return.
-pub const AGENT_STOPS: &str = "Agent stops and is expected back";
+pub const AGENT_STOPPING_EVENT: &str = "Agent stops and is expected back";
 
 api_struct! {
     /// Registers a node. The secret proves that it is the node that first registered this ID.
@@ -24,7 +24,7 @@ api_struct! {
         /// How long until the next heartbeat is due.
         pub heartbeat_ttl: Duration = "HeartbeatTTL",
         /// The sequence number of the node's latest accepted update batch. Later batches must use higher numbers.
-        pub reported: u64 = "Reported",
+        pub last_sequence: u64 = "Reported",
     }
 
     /// A node's heartbeat.
@@ -39,7 +39,7 @@ api_struct! {
         pub index: u64 = "Index",
         pub heartbeat_ttl: Duration = "HeartbeatTTL",
         /// The server does not know the node, which must register again.
-        pub unknown: bool = "Unknown",
+        pub node_unknown: bool = "Unknown",
     }
 
     /// A batch of allocation status updates. A batch that arrives after a newer one from the same node is ignored.
@@ -48,14 +48,14 @@ api_struct! {
         pub secret: NodeSecret = "Secret",
         pub updates: Vec<AllocationUpdate> = "Updates",
         /// The sequence number. It increases with every batch, including retries. Zero disables the ordering check.
-        pub number: u64 = "Number",
+        pub sequence: u64 = "Number",
     }
 
     /// Confirms that the updates are durable, unless a newer batch had already arrived.
     pub struct NodeAllocationUpdateResponse {
         pub index: u64 = "Index",
         /// The sequence number of the node's latest batch. If it exceeds the request's, the request was ignored.
-        pub reported: u64 = "Reported",
+        pub last_sequence: u64 = "Reported",
         /// The cluster cannot store services until all its servers are upgraded: send them again later.
         pub services_deferred: bool = "ServicesDeferred",
     }
@@ -90,12 +90,12 @@ api_struct! {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         /// The node supports the deduplicated format of `NodeAllocations::jobs`. Earlier releases do not set this.
-        pub lean: bool = "Lean",
+        pub deduplicate_jobs: bool = "Lean",
         /// The HTTP address that the agent registered. It receives nothing once another agent has registered the node.
         /// Earlier releases leave it empty.
         pub address: Text = "Address",
-        /// The allocations that the node already has; see `NodeAllocations::same`. Earlier releases leave it empty.
-        pub known: Vec<KnownAllocation> = "Known",
+        /// The allocations that the node already has; see `NodeAllocations::unchanged`. Earlier releases leave it empty.
+        pub known_allocations: Vec<KnownAllocation> = "Known",
     }
 
     /// The fields that show whether node and server agree on an allocation. The index alone is not enough: a restored
@@ -120,10 +120,10 @@ api_struct! {
         /// Allocations that are not sent in a full message but are not gone: those that the node reported as up to date
         /// when it subscribed, those that it reported as terminal earlier and did not list, and those deferred to the
         /// next message for size.
-        pub same: Vec<AllocationId> = "Same",
+        pub unchanged: Vec<AllocationId> = "Same",
         /// When the cluster was created. Its servers know nothing of older allocations until a snapshot is restored.
         /// Earlier releases leave it zero.
-        pub founded: Time = "Founded",
+        pub cluster_created_at: Time = "Founded",
     }
 
     /// An allocation and the job version that it runs. In the deduplicated format the job is in the message's `jobs`.
@@ -132,7 +132,7 @@ api_struct! {
         pub job: Option<Arc<Job>> = "Job",
     }
 
-    /// Opens a node's control stream, over which servers send it `NodeOrder` messages.
+    /// Opens a node's control stream, over which servers send it `NodeControlMessage` messages.
     pub struct NodeControlRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
@@ -158,7 +158,7 @@ api_struct! {
         /// The release version.
         pub version: Text = "Version",
         /// `bootstrap_expect`; 0 where it is not set.
-        pub expect: u32 = "Expect",
+        pub bootstrap_expect: u32 = "Expect",
         /// The leader, if known.
         pub leader: Option<ServerAddress> = "Leader",
         /// The servers of its raft configuration; empty before the bootstrap.
@@ -166,10 +166,10 @@ api_struct! {
         /// Whether its raft log has a configuration.
         pub bootstrapped: bool = "Bootstrapped",
         /// Whether it grants the requested bootstrap promise.
-        pub promised: bool = "Promised",
+        pub bootstrap_promised: bool = "Promised",
         /// The newest command set (a numbered group of Raft commands) that it can apply; 0 for releases without command
         /// sets.
-        pub commands: u32 = "Commands",
+        pub command_set: u32 = "Commands",
     }
 
     /// A server and where it listens for RPC and HTTP.
@@ -215,34 +215,34 @@ api_struct! {
     }
 
     /// Asks a server whether it holds a node's control stream.
-    pub struct NodeHereRequest {
+    pub struct NodeConnectionRequest {
         pub node_id: NodeId = "NodeID",
         /// If set, the server also probes this `HOST:PORT`.
-        pub probe: Text = "Probe",
+        pub probe_address: Text = "Probe",
         /// Asks only for the list of all nodes that the server is in contact with.
-        pub all: bool = "All",
-        /// With `all`: nodes last modified at or before this index may still reconnect after a leaderless period; 0 for
+        pub list_all: bool = "All",
+        /// With `list_all`: nodes last modified at or before this index may still reconnect after a leaderless period; 0 for
         /// none.
-        pub awaited: u64 = "Awaited",
+        pub reconnect_grace_index: u64 = "Awaited",
     }
 
     /// Whether the server holds the node's control stream.
-    pub struct NodeHereResponse {
-        pub here: bool = "Here",
+    pub struct NodeConnectionResponse {
+        pub connected: bool = "Here",
         /// When the node stopped responding to this server; 0 if it has not.
-        pub silent_since: Time = "SilentSince",
+        pub unresponsive_since: Time = "SilentSince",
         /// The probe's result: `answers`, `refuses`, `silent`, or empty.
-        pub reach: Text = "Reach",
-        /// All nodes in contact with this server. Valid only with `told_all`, which earlier releases never set.
-        pub heard: Vec<NodeId> = "Heard",
-        pub told_all: bool = "ToldAll",
+        pub reachability: Text = "Reach",
+        /// All nodes in contact with this server. Valid only with `has_node_list`, which earlier releases never set.
+        pub connected_nodes: Vec<NodeId> = "Heard",
+        pub has_node_list: bool = "ToldAll",
     }
 
     /// Reports that a node's stream to a server closed or stopped responding.
-    pub struct NodeSilentRequest {
+    pub struct NodeUnresponsiveRequest {
         pub node_id: NodeId = "NodeID",
         /// The time of the last contact.
-        pub last_heard: Time = "LastHeard",
+        pub last_contact: Time = "LastHeard",
         /// The node closed its stream or its port refuses connections, so the host is up and its agent may be
         /// restarting.
         pub closed: bool = "Closed",
@@ -251,7 +251,7 @@ api_struct! {
 
 impl KnownAllocation {
     /// Summarizes an allocation with the client status that the caller knows.
-    pub fn of(allocation: &Allocation, client_status: ClientStatus) -> Self {
+    pub fn new(allocation: &Allocation, client_status: ClientStatus) -> Self {
         let Allocation { id, alloc_modify_index, desired_status, .. } = *allocation;
         Self { id, alloc_modify_index, desired_status, client_status }
     }

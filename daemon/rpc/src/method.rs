@@ -7,7 +7,7 @@ use crate::peer::Role;
 macro_rules! methods {
     ($( $(#[$meta:meta])* $name:ident = $text:literal, $kind:ident, $access:ident, $limit:expr; )*) => {
         /// An RPC method: a call or a subscription.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Method { $( $(#[$meta])* $name, )* }
 
         impl Method {
@@ -16,7 +16,7 @@ macro_rules! methods {
             /// The name on the wire.
             pub const fn as_str(self) -> &'static str { match self { $(Self::$name => $text),* } }
             /// Whether it is a call or a subscription.
-            pub const fn kind(self) -> Kind { match self { $(Self::$name => Kind::$kind),* } }
+            pub const fn kind(self) -> MethodKind { match self { $(Self::$name => MethodKind::$kind),* } }
             /// The credentials that the caller needs.
             pub const fn access(self) -> Access { match self { $(Self::$name => Access::$access),* } }
             /// The largest request, in bytes.
@@ -29,7 +29,7 @@ macro_rules! methods {
 
 /// How a method responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MethodKind {
     /// With one message.
     Call,
     /// With a stream of messages.
@@ -51,84 +51,84 @@ pub enum Access {
     Replication,
 }
 
-const SMALL: usize = 1 << 20;
-const NODE: usize = 8 << 20;
-const LARGE: usize = crate::codec::MAX_MESSAGE;
+const SMALL_REQUEST: usize = 1 << 20;
+const MEDIUM_REQUEST: usize = 8 << 20;
+const LARGE_REQUEST: usize = crate::codec::MAX_MESSAGE;
 
 methods! {
     /// `NodeRegisterRequest` → `NodeRegisterResponse`.
-    NodeRegister = "node-register", Call, Node, NODE;
+    NodeRegister = "node-register", Call, Node, MEDIUM_REQUEST;
     /// `NodeHeartbeatRequest` → `NodeHeartbeatResponse`.
-    NodeHeartbeat = "node-heartbeat", Call, Node, SMALL;
+    NodeHeartbeat = "node-heartbeat", Call, Node, SMALL_REQUEST;
     /// `NodeAllocationUpdateRequest` → `NodeAllocationUpdateResponse`; the whole batch is applied before the response.
-    NodeUpdateAllocations = "node-update-allocations", Call, Node, LARGE;
+    NodeUpdateAllocations = "node-update-allocations", Call, Node, LARGE_REQUEST;
     /// `NodeEventsRequest` → `Acknowledged`.
-    NodeEvents = "node-events", Call, Node, NODE;
+    NodeEvents = "node-events", Call, Node, MEDIUM_REQUEST;
     /// A subscription: `NodeAllocationsRequest` → a stream of `NodeAllocations`.
-    NodeAllocations = "node-allocations", Subscription, Node, SMALL;
-    /// A subscription: `NodeControlRequest` → a stream of `NodeOrder`; it is how servers reach a node.
-    NodeControl = "node-control", Subscription, Node, SMALL;
+    NodeAllocations = "node-allocations", Subscription, Node, SMALL_REQUEST;
+    /// A subscription: `NodeControlRequest` → a stream of `NodeControlMessage`; it is how servers reach a node.
+    NodeControl = "node-control", Subscription, Node, SMALL_REQUEST;
     /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. A plugin may take longer than the call
     /// timeout.
-    VolumeRelay = "volume-relay", Subscription, Server, SMALL;
+    VolumeRelay = "volume-relay", Subscription, Server, SMALL_REQUEST;
     /// Raft's AppendEntries, encoded by the `raft` crate.
-    RaftAppend = "raft-append", Call, Server, LARGE;
+    RaftAppend = "raft-append", Call, Server, LARGE_REQUEST;
     /// A candidate asks for a vote.
-    RaftVote = "raft-vote", Call, Server, SMALL;
+    RaftVote = "raft-vote", Call, Server, SMALL_REQUEST;
     /// A would-be candidate asks whether it would get one.
-    RaftPreVote = "raft-pre-vote", Call, Server, SMALL;
+    RaftPreVote = "raft-pre-vote", Call, Server, SMALL_REQUEST;
     /// A chunk of a snapshot.
-    RaftSnapshot = "raft-snapshot", Call, Server, LARGE;
+    RaftSnapshot = "raft-snapshot", Call, Server, LARGE_REQUEST;
     /// A Raft control message, such as a leadership transfer.
-    RaftTransfer = "raft-transfer", Call, Server, SMALL;
+    RaftControl = "raft-transfer", Call, Server, SMALL_REQUEST;
     /// `ServerHelloRequest` → `ServerHelloResponse`: identifies a server.
-    ServerHello = "server-hello", Call, Agent, SMALL;
+    ServerHello = "server-hello", Call, Agent, SMALL_REQUEST;
     /// `ReadIndexRequest` → `ReadIndexResponse`: the leader returns the index for a consistent read.
-    ReadIndex = "read-index", Call, Server, SMALL;
+    ReadIndex = "read-index", Call, Server, SMALL_REQUEST;
     /// A worker's plan, for the leader's applier.
-    PlanSubmit = "plan-submit", Call, Server, LARGE;
+    PlanSubmit = "plan-submit", Call, Server, LARGE_REQUEST;
     /// A worker asks the leader's broker for an evaluation.
-    EvaluationDequeue = "evaluation-dequeue", Call, Server, SMALL;
+    EvaluationDequeue = "evaluation-dequeue", Call, Server, SMALL_REQUEST;
     /// A worker is done with an evaluation.
-    EvaluationAcknowledge = "evaluation-acknowledge", Call, Server, SMALL;
+    EvaluationAck = "evaluation-acknowledge", Call, Server, SMALL_REQUEST;
     /// A worker could not process an evaluation.
-    EvaluationRefuse = "evaluation-refuse", Call, Server, SMALL;
+    EvaluationNack = "evaluation-refuse", Call, Server, SMALL_REQUEST;
     /// A worker's changed and new evaluations.
-    EvaluationsWrite = "evaluations-write", Call, Server, LARGE;
+    EvaluationsWrite = "evaluations-write", Call, Server, LARGE_REQUEST;
     /// `KeyringWrapRequest` → `KeyringWrapResponse`: the leader wraps the root keys for a new server.
-    KeyringWrap = "keyring-wrap", Call, Server, SMALL;
-    /// `NodeHereRequest` → `NodeHereResponse`: asks whether a server holds a node's control stream.
-    NodeHere = "node-here", Call, Server, SMALL;
-    /// `NodeSilentRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or stopped
+    KeyringWrap = "keyring-wrap", Call, Server, SMALL_REQUEST;
+    /// `NodeConnectionRequest` → `NodeConnectionResponse`: asks whether a server holds a node's control stream.
+    NodeConnection = "node-here", Call, Server, SMALL_REQUEST;
+    /// `NodeUnresponsiveRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or stopped
     /// responding.
-    NodeSilent = "node-silent", Call, Server, SMALL;
+    NodeUnresponsive = "node-silent", Call, Server, SMALL_REQUEST;
     /// A subscription: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
-    NodeWatch = "node-watch", Subscription, Node, SMALL;
+    NodeWatch = "node-watch", Subscription, Node, SMALL_REQUEST;
     /// `VolumeClaimRequest` → `VolumeClaimResponse`.
-    VolumeClaim = "volume-claim", Call, Node, SMALL;
+    VolumeClaim = "volume-claim", Call, Node, SMALL_REQUEST;
     /// `VolumeReleaseRequest` → `Acknowledged`.
-    VolumeRelease = "volume-release", Call, Node, SMALL;
+    VolumeRelease = "volume-release", Call, Node, SMALL_REQUEST;
     /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the request.
-    NodeVolumeResult = "node-volume-result", Call, Node, NODE;
+    NodeVolumeResult = "node-volume-result", Call, Node, MEDIUM_REQUEST;
     /// A subscription: `hosts::Credentials` → a stream of `hosts::Push`: the keys of the host pool, and requests to
     /// probe a host.
-    NodeGossip = "node-gossip", Subscription, Node, SMALL;
+    NodeGossip = "node-gossip", Subscription, Node, SMALL_REQUEST;
     /// `hosts::WitnessReport` → `Acknowledged`; sent to the server that requested the probe.
-    NodeWitness = "node-witness", Call, Node, SMALL;
+    NodeWitness = "node-witness", Call, Node, SMALL_REQUEST;
     /// `hosts::Credentials` → `Vec<Host>`: the hosts that this server knows.
-    NodeHosts = "node-hosts", Call, Node, SMALL;
+    NodeHosts = "node-hosts", Call, Node, SMALL_REQUEST;
     /// `hosts::WitnessRequest` → `Vec<hosts::Observation>`: the nodes connected to this server probe a host.
-    WitnessRelay = "witness-relay", Call, Server, SMALL;
+    WitnessRelay = "witness-relay", Call, Server, SMALL_REQUEST;
     /// `NodeIdentityRequest` → `NodeIdentityResponse`.
-    NodeSignIdentity = "node-sign-identity", Call, Node, SMALL;
+    NodeSignIdentity = "node-sign-identity", Call, Node, SMALL_REQUEST;
     /// `Acknowledged` → `Acknowledged`: the leader creates the key that signs identities, unless it exists.
-    SigningKeyEnsure = "signing-key-ensure", Call, Server, SMALL;
+    SigningKeyEnsure = "signing-key-ensure", Call, Server, SMALL_REQUEST;
     /// A subscription: `KvReadRequest` → a stream of `KvReadResponse`, the current one first.
-    KvRead = "kv-read", Subscription, Token, SMALL;
+    KvRead = "kv-read", Subscription, Token, SMALL_REQUEST;
     /// `KvWriteRequest` → `KvWriteResponse`.
-    KvWrite = "kv-write", Call, Token, SMALL;
+    KvWrite = "kv-write", Call, Token, SMALL_REQUEST;
     /// A subscription: `AclReplicateRequest` → a stream of `AclReplica`, the current one first.
-    AclReplicate = "acl-replicate", Subscription, Replication, SMALL;
+    AclReplicate = "acl-replicate", Subscription, Replication, SMALL_REQUEST;
 }
 
 impl Method {
@@ -141,7 +141,7 @@ impl Method {
     }
 
     /// Whether servers of other regions may call it.
-    pub const fn crosses_regions(self) -> bool {
+    pub const fn allows_cross_region(self) -> bool {
         matches!(self.access(), Access::Agent | Access::Replication)
     }
 }

@@ -9,7 +9,7 @@ mod listener;
 mod log_limiter;
 mod monitored;
 mod multiplex;
-mod refusal;
+mod rejection;
 mod serve;
 mod sockets;
 mod stream;
@@ -27,8 +27,8 @@ use crate::connection::Connection;
 use crate::error::Reachability;
 use crate::peer::{Identity, Role};
 use crate::tls::{LocalIdentity, Tls, TlsError, TlsFiles};
-use channel::Dialed;
-use dial::Slot;
+use channel::PooledConnection;
+use dial::PoolSlot;
 use log_limiter::LogLimiter;
 
 pub(crate) use channel::SubscriptionStream;
@@ -38,7 +38,7 @@ pub use sockets::{Accept, Sockets, Tcp, TcpAccept};
 
 /// The traffic class. Each class has its own connection, so that one cannot block another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
+pub enum TrafficClass {
     /// Raft's entries and votes.
     Raft,
     /// All other short calls.
@@ -51,56 +51,56 @@ pub enum Class {
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The TCP connect timeout.
-    pub connect: Duration,
+    pub connect_timeout: Duration,
     /// The timeout of the TLS handshake, and of a listener's wait for the first byte (`limits.rpc_handshake_timeout`).
-    pub handshake: Duration,
+    pub handshake_timeout: Duration,
     /// The timeout of a call, and of opening a subscription or tunnel.
-    pub call: Duration,
+    pub call_timeout: Duration,
     /// The keepalive ping interval of both sides.
-    pub ping: Duration,
+    pub ping_interval: Duration,
     /// A connection that receives nothing for this long is dead.
-    pub silence: Duration,
+    pub read_timeout: Duration,
     /// Calls in flight per address and class, at the dialer; more are `Busy`.
-    pub calls_per_connection: usize,
+    pub max_calls_per_connection: usize,
     /// Calls in flight at a listener, with a separate equal limit for server-only methods; more are `Busy`.
-    pub calls: usize,
+    pub max_calls: usize,
     /// Subscriptions and tunnels at a listener; more are `Busy`.
-    pub streams: usize,
+    pub max_streams: usize,
     /// Subscriptions to data (`Method::NodeWatch`) at a listener; more are `Busy`.
-    pub watches: usize,
+    pub max_watches: usize,
     /// Subscriptions to data per address, at the dialer; more are refused.
-    pub watches_per_connection: usize,
+    pub max_watches_per_connection: usize,
     /// Connections at a listener.
-    pub connections: usize,
+    pub max_connections: usize,
     /// Connections per remote address at a listener (`limits.rpc_max_conns_per_client`); 0 for no limit.
-    pub connections_per_address: usize,
+    pub max_connections_per_address: usize,
     /// Request bytes that a listener buffers, with a separate equal limit for server-only methods; more are `Busy`.
-    pub request_bytes: usize,
+    pub max_request_bytes: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            connect: Duration::from_millis(1500),
-            handshake: Duration::from_secs(5),
-            call: Duration::from_secs(30),
-            ping: Duration::from_secs(1),
-            silence: Duration::from_millis(2900),
-            calls_per_connection: 1024,
-            calls: 8192,
-            streams: 65_536,
-            watches: 262_144,
-            watches_per_connection: 8192,
-            connections: 20_000,
-            connections_per_address: 0,
-            request_bytes: 512 << 20,
+            connect_timeout: Duration::from_millis(1500),
+            handshake_timeout: Duration::from_secs(5),
+            call_timeout: Duration::from_secs(30),
+            ping_interval: Duration::from_secs(1),
+            read_timeout: Duration::from_millis(2900),
+            max_calls_per_connection: 1024,
+            max_calls: 8192,
+            max_streams: 65_536,
+            max_watches: 262_144,
+            max_watches_per_connection: 8192,
+            max_connections: 20_000,
+            max_connections_per_address: 0,
+            max_request_bytes: 512 << 20,
         }
     }
 }
 
 /// Whether an agent with certificates also allows plaintext connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Upgrade {
+pub enum UpgradeMode {
     /// Only TLS is allowed.
     #[default]
     Strict,
@@ -121,7 +121,7 @@ pub struct NetworkConfig {
     /// name, its role and region are enforced in any case.
     pub verify_server_hostname: bool,
     /// `tls.rpc_upgrade_mode`.
-    pub upgrade: Upgrade,
+    pub upgrade_mode: UpgradeMode,
     /// The limits.
     pub limits: Limits,
     /// The socket implementation.
@@ -130,43 +130,43 @@ pub struct NetworkConfig {
 
 impl NetworkConfig {
     /// A client on plain TCP, without TLS.
-    pub fn plain(region: impl Into<Text>) -> Self {
+    pub fn plaintext(region: impl Into<Text>) -> Self {
         Self {
             region: region.into(),
             role: Role::Client,
             tls: None,
             verify_server_hostname: false,
-            upgrade: Upgrade::Strict,
+            upgrade_mode: UpgradeMode::Strict,
             limits: Limits::default(),
             sockets: Arc::new(Tcp),
         }
     }
     /// TLS with these files, names verified.
     pub fn with_tls(region: impl Into<Text>, files: TlsFiles) -> Self {
-        Self { tls: Some(files), verify_server_hostname: true, ..Self::plain(region) }
+        Self { tls: Some(files), verify_server_hostname: true, ..Self::plaintext(region) }
     }
 }
 
 /// The HTTP/2 connection window, in bytes. Each stream may use 1 MB of it. With a small window a few paused log streams
 /// would block everything else, including heartbeats; without a limit one peer could exhaust memory.
-const WINDOW: u32 = 256 << 20;
+const CONNECTION_WINDOW: u32 = 256 << 20;
 
 /// The pool key: address, traffic class and target region.
-type Key = (String, Class, Text);
+type PoolKey = (String, TrafficClass, Text);
 
 /// The state shared by an agent's dialers and listeners.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct NetworkShared {
     pub(crate) config: NetworkConfig,
     pub(crate) tls: Tls,
     pub(crate) runtime: Runtime,
     pub(crate) log_limiter: LogLimiter,
-    pool: Mutex<BTreeMap<Key, Arc<Slot>>>,
+    pool: Mutex<BTreeMap<PoolKey, Arc<PoolSlot>>>,
 }
 
 /// The dialer. Clones share the connection pool.
 #[derive(Clone, Debug)]
-pub struct Network(Arc<Shared>);
+pub struct Network(Arc<NetworkShared>);
 
 /// Pool entries that are unused for this long are dropped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -180,29 +180,35 @@ impl Network {
         if config.tls.is_some() {
             dial::server_name(&config.region).ok_or_else(|| TlsError::Region { region: config.region.to_string() })?;
         }
-        Ok(Self(Arc::new(Shared { config, tls, runtime, log_limiter: LogLimiter::default(), pool: Mutex::default() })))
+        Ok(Self(Arc::new(NetworkShared {
+            config,
+            tls,
+            runtime,
+            log_limiter: LogLimiter::default(),
+            pool: Mutex::default(),
+        })))
     }
 
     /// A connection to a server of this region, by `HOST:PORT`; it is dialled when it is first used.
-    pub fn to(&self, address: &str, class: Class) -> Arc<dyn Connection> {
-        self.to_region(address, class, &self.0.config.region)
+    pub fn connection(&self, address: &str, class: TrafficClass) -> Arc<dyn Connection> {
+        self.connection_to_region(address, class, &self.0.config.region)
     }
 
     /// A connection to a server of another region.
-    pub fn to_region(&self, address: &str, class: Class, region: &Text) -> Arc<dyn Connection> {
+    pub fn connection_to_region(&self, address: &str, class: TrafficClass, region: &Text) -> Arc<dyn Connection> {
         let key = (address.to_owned(), class, region.clone());
         let mut pool = self.0.pool.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = if let Some(slot) = pool.get(&key) {
             Arc::clone(slot)
         } else {
             let now = Instant::now();
-            pool.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.unused_for(IDLE_TIMEOUT, now));
-            let slot = Arc::new(Slot::new(address.to_owned(), region.clone(), &self.0.config.limits));
+            pool.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.is_unused_for(IDLE_TIMEOUT, now));
+            let slot = Arc::new(PoolSlot::new(address.to_owned(), region.clone(), &self.0.config.limits));
             pool.insert(key, Arc::clone(&slot));
             slot
         };
         drop(pool);
-        Arc::new(Dialed::new(Arc::clone(&self.0), slot))
+        Arc::new(PooledConnection::new(Arc::clone(&self.0), slot))
     }
 
     /// Reloads the certificates for new connections. On an error the old ones stay in use. Replacing a valid
@@ -214,8 +220,8 @@ impl Network {
     /// Probes an address with a plain TCP connection.
     pub async fn probe(&self, address: &str) -> Reachability {
         match dial::connect(&self.0, address, &Mutex::default()).await {
-            Ok(_) => Reachability::Answers,
-            Err(failure) => failure.reach(),
+            Ok(_) => Reachability::Responsive,
+            Err(failure) => failure.reachability(),
         }
     }
 
@@ -224,16 +230,16 @@ impl Network {
         &self.0.config.region
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<NetworkShared> {
         &self.0
     }
 }
 
 /// Runs HTTP/2's futures as tasks of the agent.
 #[derive(Clone, Debug)]
-pub(crate) struct Spawn(pub(crate) Runtime);
+pub(crate) struct TaskExecutor(pub(crate) Runtime);
 
-impl<F> hyper::rt::Executor<F> for Spawn
+impl<F> hyper::rt::Executor<F> for TaskExecutor
 where
     F: Future<Output = ()> + Send + 'static,
 {

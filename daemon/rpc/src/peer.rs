@@ -69,7 +69,7 @@ pub enum LinkEnd {
     /// The other side closed it, or its host reset it: the host is alive.
     Closed,
     /// The peer stopped responding to pings: its host or the network is down.
-    Silent,
+    Unresponsive,
 }
 
 /// A handle to observe a connection closing. Clones observe the same connection.
@@ -85,7 +85,7 @@ pub struct Link {
 pub(crate) struct LinkCloser(watch::Sender<Option<LinkEnd>>);
 
 impl LinkCloser {
-    pub(crate) fn end(&self, end: LinkEnd) {
+    pub(crate) fn close(&self, end: LinkEnd) {
         self.0.send_replace(Some(end));
     }
 }
@@ -103,8 +103,8 @@ impl Link {
         (LinkCloser(sender), Self { end, stats })
     }
     /// The time since data was last received; both sides ping every second. Zero in process.
-    pub fn quiet(&self) -> Duration {
-        self.stats.as_ref().map_or(Duration::ZERO, |stats| stats.quiet())
+    pub fn idle_time(&self) -> Duration {
+        self.stats.as_ref().map_or(Duration::ZERO, |stats| stats.idle_time())
     }
     /// How the connection ended, or `None` while it is open.
     pub fn end(&self) -> Option<LinkEnd> {
@@ -112,7 +112,7 @@ impl Link {
     }
     /// Waits until the connection has ended. Call it after a subscription or tunnel ends. In process it returns
     /// `Closed`.
-    pub async fn ended(&self) -> LinkEnd {
+    pub async fn wait_for_end(&self) -> LinkEnd {
         let mut receiver = self.end.clone();
         let end = receiver.wait_for(Option::is_some).await;
         end.ok().and_then(|end| *end).unwrap_or(LinkEnd::Closed)

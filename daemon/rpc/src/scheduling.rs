@@ -22,7 +22,7 @@ api_struct! {
     }
 
     /// Acknowledges or rejects a delivered evaluation.
-    pub struct EvaluationDoneRequest {
+    pub struct EvaluationAckRequest {
         pub id: EvaluationId = "ID",
         pub token: u64 = "Token",
     }

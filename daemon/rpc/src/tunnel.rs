@@ -24,7 +24,7 @@ pub enum TunnelHello {
     Http,
     /// A node opens the tunnel that the server requested over the control stream. The node serves HTTP on it.
     Reverse {
-        /// The id from `NodeOrder::OpenTunnel`.
+        /// The id from `NodeControlMessage::OpenTunnel`.
         id: [u8; 16],
         /// The node.
         node_id: NodeId,
@@ -35,7 +35,7 @@ pub enum TunnelHello {
 
 /// A request from a server to a node, sent over the control stream.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub enum NodeOrder {
+pub enum NodeControlMessage {
     /// Asks the node to open a `TunnelHello::Reverse` tunnel with this id and serve its HTTP API on it.
     OpenTunnel {
         /// The request id.

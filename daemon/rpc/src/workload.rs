@@ -110,12 +110,12 @@ api_struct! {
         pub error: Option<VolumeError> = "Error",
     }
 
-    /// A node's response to `NodeOrder::Volume`.
+    /// A node's response to `NodeControlMessage::Volume`.
     pub struct NodeVolumeResult {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         /// The 16 bytes of the request id.
-        pub order: Bytes = "Order",
+        pub request_id: Bytes = "Order",
         pub outcome: VolumeOutcome = "Outcome",
         pub error: Option<VolumeError> = "Error",
     }

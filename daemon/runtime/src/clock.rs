@@ -10,11 +10,11 @@ use nomadd_model::{Duration, Time};
 
 /// A source of the current time. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Clock(Option<Arc<Manual>>);
+pub struct Clock(Option<Arc<ManualClock>>);
 
 /// The state of a manual clock, in nanoseconds.
 #[derive(Debug)]
-struct Manual {
+struct ManualClock {
     monotonic: AtomicI64,
     /// The offset of the wall clock from `monotonic`.
     wall_offset: AtomicI64,
@@ -27,7 +27,7 @@ impl Clock {
     }
     /// A clock that moves only by `set` and `advance`; it starts at 1 s after 1970.
     pub fn manual() -> Self {
-        Self(Some(Arc::new(Manual { monotonic: AtomicI64::new(1_000_000_000), wall_offset: AtomicI64::new(0) })))
+        Self(Some(Arc::new(ManualClock { monotonic: AtomicI64::new(1_000_000_000), wall_offset: AtomicI64::new(0) })))
     }
     /// The current wall-clock time.
     pub fn now(&self) -> Time {
@@ -56,9 +56,9 @@ impl Clock {
         }
     }
     /// Advances a manual clock. Does nothing on the system clock.
-    pub fn advance(&self, span: Duration) {
+    pub fn advance(&self, duration: Duration) {
         if let Some(manual) = &self.0 {
-            manual.monotonic.fetch_add(span.0, Ordering::SeqCst);
+            manual.monotonic.fetch_add(duration.0, Ordering::SeqCst);
         }
     }
 }

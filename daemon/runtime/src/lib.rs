@@ -5,11 +5,11 @@
 
 mod backoff;
 pub mod clock;
+pub mod helper_binary;
 pub mod listen;
 pub mod log;
 pub mod mounts;
 pub mod pool;
-pub mod program;
 pub mod seeds;
 pub mod tasks;
 
@@ -35,7 +35,7 @@ pub struct Runtime {
 impl Runtime {
     /// The real environment: system clock, system randomness, and a pool that runs `threads` operations at a time.
     pub fn real(threads: usize) -> Self {
-        Self { clock: Clock::system(), seeds: Seeds::random(), tasks: Tasks::new(), pool: Pool::threads(threads) }
+        Self { clock: Clock::system(), seeds: Seeds::random(), tasks: Tasks::new(), pool: Pool::with_threads(threads) }
     }
 
     /// A simulated environment: a manual clock, seeds derived from `seed`, and blocking work run inline.

@@ -102,7 +102,7 @@ impl Log {
             file: options.file.map(Mutex::new),
         };
         // tracing rejects a second subscriber, which happens when tests share a process.
-        let _already = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer));
+        let _already_installed = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer));
         log
     }
     /// Changes the level.
@@ -129,7 +129,7 @@ impl LogLayer {
     /// Disabled call sites cost nothing, which matters because openraft traces every message.
     fn is_loggable(metadata: &Metadata<'_>) -> bool {
         metadata.is_event()
-            && (is_ours(metadata) || Level::from_tracing(*metadata.level()) <= dependency_level(metadata))
+            && (is_nomadd_target(metadata) || Level::from_tracing(*metadata.level()) <= dependency_level(metadata))
     }
 }
 
@@ -139,7 +139,7 @@ fn dependency_level(metadata: &Metadata<'_>) -> Level {
     if metadata.target().starts_with("openraft") { Level::Error } else { Level::Warn }
 }
 
-fn is_ours(metadata: &Metadata<'_>) -> bool {
+fn is_nomadd_target(metadata: &Metadata<'_>) -> bool {
     metadata.target().starts_with("nomadd")
 }
 
@@ -178,7 +178,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
             };
             if self.stderr {
                 // There is nowhere to report that standard error is closed.
-                let _gone = writeln!(std::io::stderr().lock(), "{out}");
+                let _stderr_closed = writeln!(std::io::stderr().lock(), "{out}");
             }
             if let Some(file) = &self.file {
                 file.lock().unwrap_or_else(PoisonError::into_inner).write_line(out, self.clock.now());
@@ -205,9 +205,9 @@ fn text_line(now: Time, level: Level, module: &str, fields: &Fields) -> String {
 /// Formats a timestamp with exactly `digits` fractional digits, so that log lines align.
 fn format_timestamp(time: Time, digits: usize) -> String {
     let nanos = time.0.rem_euclid(1_000_000_000);
-    let whole = Time(time.0 - nanos).to_rfc3339();
+    let whole_seconds = Time(time.0 - nanos).to_rfc3339();
     let fraction = format!("{nanos:09}");
-    format!("{}.{}Z", whole.trim_end_matches('Z'), &fraction[..digits.min(9)])
+    format!("{}.{}Z", whole_seconds.trim_end_matches('Z'), &fraction[..digits.min(9)])
 }
 
 #[derive(Default)]
@@ -216,20 +216,20 @@ struct Fields {
     rest: Vec<(&'static str, String)>,
 }
 impl Fields {
-    fn put(&mut self, name: &'static str, value: &str) {
+    fn insert(&mut self, name: &'static str, value: &str) {
         let value = without_errno(value).into_owned();
         if name == "message" { self.message = value } else { self.rest.push((name, value)) }
     }
 }
 impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.put(field.name(), value);
+        self.insert(field.name(), value);
     }
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.put(field.name(), &error_chain(value));
+        self.insert(field.name(), &error_chain(value));
     }
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        self.put(field.name(), &format!("{value:?}"));
+        self.insert(field.name(), &format!("{value:?}"));
     }
 }
 
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_lines_are_of_one_width() {
+    fn timestamps_have_a_fixed_width() {
         let noon = Time(1_795_262_400_000_000_000);
         assert_eq!(format_timestamp(noon, 3), "2026-11-21T12:00:00.000Z");
         assert_eq!(format_timestamp(Time(noon.0 + 7_000_999), 3), "2026-11-21T12:00:00.007Z");
@@ -248,9 +248,9 @@ mod tests {
     #[test]
     fn lines_contain_no_errno_or_control_character() {
         let mut fields = Fields::default();
-        fields.put("message", "task a\nb\x1b[2J failed");
-        fields.put("job", "x\x1b\u{202e}");
-        fields.put("error", &std::io::Error::from_raw_os_error(2).to_string());
+        fields.insert("message", "task a\nb\x1b[2J failed");
+        fields.insert("job", "x\x1b\u{202e}");
+        fields.insert("error", &std::io::Error::from_raw_os_error(2).to_string());
         let line = text_line(Time(1_795_262_400_000_000_000), Level::Warn, "client", &fields);
         let expected = r#"client: task a\nb\x1b[2J failed: job="x\u{1b}\u{202e}" error="No such file or directory""#;
         assert_eq!(line, format!("2026-11-21T12:00:00.000Z [WARN]  {expected}"));

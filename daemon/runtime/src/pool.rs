@@ -15,7 +15,7 @@ pub struct WorkAborted;
 
 impl Pool {
     /// A pool that runs at most `max` operations at a time.
-    pub fn threads(max: usize) -> Self {
+    pub fn with_threads(max: usize) -> Self {
         Self(Some(Arc::new(Semaphore::new(max.max(1)))))
     }
     /// A pool that runs work on the calling thread, for simulations.
@@ -30,11 +30,11 @@ impl Pool {
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, WorkAborted> {
         let Some(semaphore) = &self.0 else { return Ok(work()) };
         let permit = Arc::clone(semaphore).acquire_owned().await.map_err(|_| WorkAborted)?;
-        let joined = tokio::task::spawn_blocking(move || {
+        let handle = tokio::task::spawn_blocking(move || {
             let output = work();
             drop(permit);
             output
         });
-        joined.await.map_err(|_| WorkAborted)
+        handle.await.map_err(|_| WorkAborted)
     }
 }

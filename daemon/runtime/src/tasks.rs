@@ -36,7 +36,7 @@ pub enum TaskKind {
     /// A task of the Raft node.
     Raft,
     /// A loop that runs only on the leader.
-    LeaderDuty,
+    LeaderLoop,
     /// A scheduling worker.
     Worker,
     /// The plan applier.
@@ -61,9 +61,9 @@ pub enum TaskKind {
 
 /// The consequence of a task exiting without being cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ExitPolicy {
     /// The exit is expected.
-    Fine,
+    Ignore,
     /// The agent shuts down with an error.
     Fatal,
 }
@@ -73,16 +73,18 @@ impl TaskKind {
     pub fn api_name(self) -> String {
         match self {
             // The name under which release 0.1 reported it.
-            Self::LeaderDuty => "LeaderDuty".to_owned(),
+            Self::LeaderLoop => "LeaderDuty".to_owned(),
             other => format!("{other:?}"),
         }
     }
 
     /// The consequence of a task of this kind exiting.
-    pub const fn end(self) -> End {
+    pub const fn exit_policy(self) -> ExitPolicy {
         match self {
-            Self::HttpListener | Self::RpcListener | Self::Raft | Self::PlanApplier | Self::ClientLoop => End::Fatal,
-            _ => End::Fine,
+            Self::HttpListener | Self::RpcListener | Self::Raft | Self::PlanApplier | Self::ClientLoop => {
+                ExitPolicy::Fatal
+            }
+            _ => ExitPolicy::Ignore,
         }
     }
 }
@@ -93,7 +95,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     token: CancellationToken,
     fatal: CancellationToken,
-    running: Arc<Mutex<BTreeMap<TaskKind, usize>>>,
+    running_counts: Arc<Mutex<BTreeMap<TaskKind, usize>>>,
 }
 
 impl Default for Tasks {
@@ -109,7 +111,7 @@ impl Tasks {
             tracker: TaskTracker::new(),
             token: CancellationToken::new(),
             fatal: CancellationToken::new(),
-            running: Arc::default(),
+            running_counts: Arc::default(),
         }
     }
 
@@ -119,7 +121,7 @@ impl Tasks {
             tracker: TaskTracker::new(),
             token: self.token.child_token(),
             fatal: self.fatal.clone(),
-            running: Arc::clone(&self.running),
+            running_counts: Arc::clone(&self.running_counts),
         }
     }
 
@@ -129,15 +131,16 @@ impl Tasks {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let (token, fatal, running) = (self.token.clone(), self.fatal.clone(), RunningGuard::new(kind, &self.running));
+        let (token, fatal, running) =
+            (self.token.clone(), self.fatal.clone(), RunningGuard::new(kind, &self.running_counts));
         // Boxed, because each enclosing future would store it twice: as a captured value and while awaiting it.
         let future = Box::pin(future);
         self.tracker.spawn(async move {
             let _running = running;
-            let guard = OnPanic { kind, fatal: fatal.clone() };
+            let guard = PanicGuard { kind, fatal: fatal.clone() };
             let output = token.run_until_cancelled(future).await;
             std::mem::forget(guard);
-            if output.is_some() && kind.end() == End::Fatal {
+            if output.is_some() && kind.exit_policy() == ExitPolicy::Fatal {
                 tracing::error!(?kind, "a critical task exited");
                 fatal.cancel();
             }
@@ -204,8 +207,8 @@ impl Tasks {
         self.token.cancel();
     }
     /// How many tasks of each kind run.
-    pub fn running(&self) -> BTreeMap<TaskKind, usize> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn running_counts(&self) -> BTreeMap<TaskKind, usize> {
+        self.running_counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -245,13 +248,13 @@ impl Drop for RunningGuard {
 }
 
 /// Treats the panic of a critical task like its exit.
-struct OnPanic {
+struct PanicGuard {
     kind: TaskKind,
     fatal: CancellationToken,
 }
-impl Drop for OnPanic {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.kind.end() == End::Fatal {
+        if std::thread::panicking() && self.kind.exit_policy() == ExitPolicy::Fatal {
             self.fatal.cancel();
         }
     }
@@ -262,40 +265,40 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn shutdown_ends_every_task_and_counts_to_zero() {
+    async fn shutdown_cancels_every_task_and_clears_the_counts() {
         let tasks = Tasks::new();
         tasks.spawn(TaskKind::Background, std::future::pending::<()>());
         let child = tasks.child();
-        child.spawn(TaskKind::LeaderDuty, std::future::pending::<()>());
-        assert_eq!(tasks.running().len(), 2);
+        child.spawn(TaskKind::LeaderLoop, std::future::pending::<()>());
+        assert_eq!(tasks.running_counts().len(), 2);
         child.shutdown().await;
-        assert_eq!(tasks.running().len(), 1);
+        assert_eq!(tasks.running_counts().len(), 1);
         tasks.shutdown().await;
-        assert!(tasks.running().is_empty());
+        assert!(tasks.running_counts().is_empty());
     }
 
     #[tokio::test]
     async fn a_critical_loop_that_panics_fails_the_agent() {
         let tasks = Tasks::new();
-        tasks.child().spawn_critical(TaskKind::LeaderDuty, "broken", async { panic!("on purpose") });
+        tasks.child().spawn_critical(TaskKind::LeaderLoop, "broken", async { panic!("on purpose") });
         tasks.failed().await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_restarting_loop_runs_again_after_a_panic_and_after_a_return() {
         let (tasks, starts) = (Tasks::new(), tokio::sync::watch::Sender::new(0));
-        let mut seen = starts.subscribe();
-        tasks.spawn_restarting(TaskKind::LeaderDuty, "flaky", move || {
+        let mut start_count = starts.subscribe();
+        tasks.spawn_restarting(TaskKind::LeaderLoop, "flaky", move || {
             starts.send_modify(|count| *count += 1);
             let count = *starts.borrow();
             async move { assert!(count != 1, "on purpose") }
         });
-        seen.wait_for(|count| *count == 3).await.unwrap();
+        start_count.wait_for(|count| *count == 3).await.unwrap();
         tasks.shutdown().await;
     }
 
     #[tokio::test]
-    async fn the_end_of_a_needed_task_fails_the_agent() {
+    async fn exit_of_a_critical_task_fails_the_agent() {
         let tasks = Tasks::new();
         tasks.spawn(TaskKind::Background, async {});
         tasks.spawn(TaskKind::PlanApplier, async {});

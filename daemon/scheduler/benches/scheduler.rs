@@ -12,10 +12,10 @@ use nomadd_scheduler::ask::Ask;
 use nomadd_scheduler::feasible;
 use nomadd_scheduler::rank::binpack::{self, Algorithm, Amount};
 
-#[path = "../fixture/world.rs"]
+#[path = "../tests/scheduler/fixture.rs"]
 #[expect(dead_code, reason = "the tests use the rest of it")]
-mod world;
-use world::{World, constraint, job};
+mod fixture;
+use fixture::{Fixture, constraint, job};
 
 const COUNT: i64 = 1_000;
 const ROUNDS: usize = 15;
@@ -25,53 +25,60 @@ fn main() {
     let filters: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
     let is_selected = |name: &str| filters.is_empty() || filters.iter().any(|filter| filter == name);
     if is_selected("speed") {
-        speed();
+        bench_speed();
     }
     if is_selected("growth") {
-        growth();
+        bench_growth();
     }
     if is_selected("small") {
-        small_jobs();
+        bench_small_jobs();
     }
     if is_selected("quality") {
-        quality(false);
-        quality(true);
+        bench_quality(false);
+        bench_quality(true);
     }
 }
 
-fn speed() {
+fn bench_speed() {
     for (constrained, name, goal) in [
         (false, "scheduler: count 1,000 on 5,000 nodes", 100_000.0),
         (true, "scheduler: count 1,000 on 5,000 nodes with a constraint, an affinity and a spread", 30_000.0),
     ] {
-        let rates = rates(5_000, constrained, COUNT);
-        print(name, "placements/s", "higher", &rates, median(&rates), goal);
-        let cold: Vec<f64> = rates_cold(5_000, constrained);
-        print(&format!("{name}, first evaluation of a worker"), "placements/s", "higher", &cold, median(&cold), goal);
+        let rates = placement_rates(5_000, constrained, COUNT);
+        print_result(name, "placements/s", "higher", &rates, median(&rates), goal);
+        let cold: Vec<f64> = cold_placement_rates(5_000, constrained);
+        print_result(
+            &format!("{name}, first evaluation of a worker"),
+            "placements/s",
+            "higher",
+            &cold,
+            median(&cold),
+            goal,
+        );
     }
 }
 
 /// The cost per placement, compared with the logarithm of the fleet size.
-fn growth() {
+fn bench_growth() {
     for constrained in [false, true] {
         let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
         let (mut base, mut base_marginal) = (0.0, 0.0);
         for nodes in [500, 1_000, 2_000, 5_000, 10_000] {
             let nanos = |count: i64| -> Vec<f64> {
-                rates(nodes, constrained, count).iter().map(|rate| 1e9 * count as f64 / rate).collect()
+                placement_rates(nodes, constrained, count).iter().map(|rate| 1e9 * count as f64 / rate).collect()
             };
-            let (once, twice) = (nanos(COUNT), nanos(2 * COUNT));
-            let cost = median(&once) / COUNT as f64;
+            let (single_nanos, double_nanos) = (nanos(COUNT), nanos(2 * COUNT));
+            let cost = median(&single_nanos) / COUNT as f64;
             // The difference excludes the fixed cost of scanning the fleet.
-            let marginal = (median(&twice) - median(&once)) / COUNT as f64;
+            let marginal = (median(&double_nanos) - median(&single_nanos)) / COUNT as f64;
             if nodes == 500 {
                 (base, base_marginal) = (cost, marginal);
             }
             let growth = (nodes as f64).ln() / 500f64.ln();
             let name = format!("scheduler: cost per placement, count 1,000 on {nodes} nodes{suffix}");
-            print(&name, "ns", "lower", &[], cost, base * growth);
+            print_result(&name, "ns", "lower", &[], cost, base * growth);
             let name = format!("scheduler: cost of one more placement on {nodes} nodes{suffix}");
-            print(&name, "ns", "lower", &[], marginal, base_marginal * growth);
+            print_result(&name, "ns", "lower", &[], marginal, base_marginal * growth);
         }
     }
 }
@@ -88,7 +95,7 @@ fn median(samples: &[f64]) -> f64 {
     sorted[sorted.len() / 2]
 }
 
-fn print(name: &str, unit: &str, better: &str, samples: &[f64], value: f64, goal: f64) {
+fn print_result(name: &str, unit: &str, better: &str, samples: &[f64], value: f64, goal: f64) {
     let samples: Vec<String> = samples.iter().map(|sample| format!("{sample:.1}")).collect();
     println!(
         "{{\"name\":\"{name}\",\"unit\":\"{unit}\",\"better\":\"{better}\",\"samples\":[{}],\"value\":{value:.4},\"goal\":{goal:.4},\
@@ -98,25 +105,25 @@ fn print(name: &str, unit: &str, better: &str, samples: &[f64], value: f64, goal
 }
 
 /// A fleet of four sizes, three datacenters, some racks, filled to different degrees.
-fn fleet(nodes: usize) -> World {
-    let mut world = World::new();
-    world.add_nodes(nodes, configure_node);
-    world
+fn fleet_fixture(nodes: usize) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.add_nodes(nodes, configure_node);
+    fixture
 }
 
-fn configure_node(at: usize, node: &mut Node) {
-    let size = [1, 2, 2, 4][at % 4];
+fn configure_node(index: usize, node: &mut Node) {
+    let size = [1, 2, 2, 4][index % 4];
     node.node_resources.cpu.cpu_shares = 8_000 * size;
     node.node_resources.memory.memory_mb = 16_384 * size;
     // Model existing usage as reserved resources.
-    let used = (at as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+    let used = (index as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
     node.reserved_resources.cpu.cpu_shares = used % 4_000;
     node.reserved_resources.memory.memory_mb = (used >> 4) % 8_192;
-    node.datacenter = ["dc1", "dc2", "dc3"][at % 3].into();
-    node.meta.insert("rack".into(), format!("r{}", at % 40).into());
-    node.attributes.insert("cpu.arch".into(), if at % 10 == 9 { "arm64" } else { "amd64" }.into());
-    node.attributes.insert("unique.hostname".into(), format!("host-{at}").into());
-    node.attributes.insert("os.version".into(), format!("12.{}", at % 5).into());
+    node.datacenter = ["dc1", "dc2", "dc3"][index % 3].into();
+    node.meta.insert("rack".into(), format!("r{}", index % 40).into());
+    node.attributes.insert("cpu.arch".into(), if index % 10 == 9 { "arm64" } else { "amd64" }.into());
+    node.attributes.insert("unique.hostname".into(), format!("host-{index}").into());
+    node.attributes.insert("os.version".into(), format!("12.{}", index % 5).into());
 }
 
 fn bench_job(id: &str, constrained: bool, count: i64) -> Job {
@@ -141,59 +148,60 @@ fn bench_job(id: &str, constrained: bool, count: i64) -> Job {
 }
 
 /// Placements per second over consecutive evaluations of different jobs, with each plan committed in between.
-fn rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
-    let mut world = fleet(nodes);
+fn placement_rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
+    let mut fixture = fleet_fixture(nodes);
     let mut rates = Vec::new();
     for round in 0..ROUNDS {
         let id = format!("job-{round}");
-        world.register(bench_job(&id, constrained, count));
-        let evaluation = world.evaluation(&id, Trigger::JobRegister);
+        fixture.register(bench_job(&id, constrained, count));
+        let evaluation = fixture.evaluation(&id, Trigger::JobRegister);
         let start = cpu_seconds();
-        let outcome = black_box(world.dry_run(&evaluation));
+        let outcome = black_box(fixture.dry_run(&evaluation));
         let seconds = cpu_seconds() - start;
-        let plan = outcome.plan.as_ref().map_or(0, |plan| plan.placements.iter().map(|b| b.placements.len()).sum());
-        assert_eq!(plan as i64, count, "every allocation is placed");
+        let placed =
+            outcome.plan.as_ref().map_or(0, |placed| placed.placements.iter().map(|b| b.placements.len()).sum());
+        assert_eq!(placed as i64, count, "every allocation is placed");
         rates.push(count as f64 / seconds);
         // The fleet would be full after some rounds otherwise.
         if round % 5 == 0 {
-            world.apply_outcome(&outcome);
+            fixture.apply_outcome(&outcome);
         }
     }
     // The first evaluation builds the fleet, which later ones reuse, so it is dropped.
     rates.split_off(1)
 }
 
-fn rates_cold(nodes: usize, constrained: bool) -> Vec<f64> {
-    let mut world = fleet(nodes);
-    world.register(bench_job("cold", constrained, COUNT));
+fn cold_placement_rates(nodes: usize, constrained: bool) -> Vec<f64> {
+    let mut fixture = fleet_fixture(nodes);
+    fixture.register(bench_job("cold", constrained, COUNT));
     (0..5)
         .map(|_| {
-            world.scheduler = Default::default();
-            let evaluation = world.evaluation("cold", Trigger::JobRegister);
+            fixture.scheduler = Default::default();
+            let evaluation = fixture.evaluation("cold", Trigger::JobRegister);
             let start = cpu_seconds();
-            black_box(world.dry_run(&evaluation));
+            black_box(fixture.dry_run(&evaluation));
             COUNT as f64 / (cpu_seconds() - start)
         })
         .collect()
 }
 
 /// Evaluations of jobs with one allocation.
-fn small_jobs() {
-    let mut world = fleet(5_000);
+fn bench_small_jobs() {
+    let mut fixture = fleet_fixture(5_000);
     let mut samples = Vec::new();
     for round in 0..5 {
-        let ids: Vec<String> = (0..200).map(|at| format!("small-{round}-{at}")).collect();
+        let ids: Vec<String> = (0..200).map(|index| format!("small-{round}-{index}")).collect();
         for id in &ids {
-            world.register(job(id, 1));
+            fixture.register(job(id, 1));
         }
-        let evaluations: Vec<_> = ids.iter().map(|id| world.evaluation(id, Trigger::JobRegister)).collect();
+        let evaluations: Vec<_> = ids.iter().map(|id| fixture.evaluation(id, Trigger::JobRegister)).collect();
         let start = cpu_seconds();
         for evaluation in &evaluations {
-            black_box(world.dry_run(evaluation));
+            black_box(fixture.dry_run(evaluation));
         }
         samples.push(evaluations.len() as f64 / (cpu_seconds() - start));
     }
-    print(
+    print_result(
         "scheduler: evaluations of jobs with count 1 on 5,000 nodes",
         "1/s",
         "higher",
@@ -204,33 +212,33 @@ fn small_jobs() {
 }
 
 /// Compares plans with an exhaustive search that uses the same formulas.
-fn quality(constrained: bool) {
-    let mut world = fleet(5_000);
+fn bench_quality(constrained: bool) {
+    let mut fixture = fleet_fixture(5_000);
     let (mut chosen_sum, mut best_sum, mut worst_spread) = (0.0, 0.0, 0.0f64);
-    let mut broken = 0;
+    let mut violations = 0;
     let rounds = 10_000 / COUNT;
     for round in 0..rounds {
         let id = format!("quality-{round}");
-        let job = world.register(bench_job(&id, constrained, COUNT));
-        let evaluation = world.evaluation(&id, Trigger::JobRegister);
-        let outcome = world.dry_run(&evaluation);
-        let mut replay = Replay::new(&world, &job);
+        let job = fixture.register(bench_job(&id, constrained, COUNT));
+        let evaluation = fixture.evaluation(&id, Trigger::JobRegister);
+        let outcome = fixture.dry_run(&evaluation);
+        let mut replay = Replay::new(&fixture, &job);
         let plan = outcome.plan.clone().unwrap();
         // Placements are numbered in the order in which they were made.
         let mut placements: Vec<_> = plan.placements.iter().flat_map(|batch| &batch.placements).collect();
         placements.sort_by_key(|placement| placement.index);
         for placement in placements {
             let (best, chosen) = replay.place(placement.node_id);
-            broken += u32::from(chosen.is_none());
+            violations += u32::from(chosen.is_none());
             chosen_sum += chosen.unwrap_or(0.0);
             best_sum += best;
         }
         worst_spread = worst_spread.max(replay.spread_error());
-        world.apply_outcome(&outcome);
+        fixture.apply_outcome(&outcome);
     }
     let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
     let ratio = chosen_sum / best_sum;
-    print(
+    print_result(
         &format!("scheduler: mean chosen score of the exhaustive best{suffix}"),
         "share",
         "higher",
@@ -238,9 +246,16 @@ fn quality(constrained: bool) {
         ratio,
         0.98,
     );
-    print(&format!("scheduler: hard constraints broken{suffix}"), "count", "lower", &[], f64::from(broken), 0.0);
+    print_result(
+        &format!("scheduler: hard constraints broken{suffix}"),
+        "count",
+        "lower",
+        &[],
+        f64::from(violations),
+        0.0,
+    );
     if constrained {
-        print(
+        print_result(
             "scheduler: distance from the spread targets",
             "allocations",
             "lower",
@@ -270,18 +285,18 @@ struct ReplayRow {
 }
 
 impl Replay {
-    fn new(world: &World, job: &Job) -> Self {
-        let ask = Ask::new(job, &job.task_groups[0], &world.state);
+    fn new(fixture: &Fixture, job: &Job) -> Self {
+        let ask = Ask::new(job, &job.task_groups[0], &fixture.state);
         let mut rows = Vec::new();
         let mut by_id = BTreeMap::new();
-        for node in world.state.nodes() {
-            let usage = world.state.node_usage(node.id).unwrap();
+        for node in fixture.state.nodes() {
+            let usage = fixture.state.node_usage(node.id).unwrap();
             by_id.insert(node.id, rows.len());
             rows.push(ReplayRow {
                 capacity: nomadd_scheduler::fleet::capacity(node),
                 used: Amount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
-                feasible: feasible::is_in_scope(job, node) && feasible::verdict(&ask, node).is_ok(),
-                affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.holds(node)))).sum(),
+                feasible: feasible::is_in_scope(job, node) && feasible::check_all(&ask, node).is_ok(),
+                affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.matches(node)))).sum(),
                 datacenter: ["dc1", "dc2", "dc3"].into_iter().find(|name| node.datacenter == *name).unwrap(),
                 group_allocations: 0,
             });
@@ -297,10 +312,10 @@ impl Replay {
 
     fn score(&self, row: &ReplayRow) -> Option<f64> {
         let used = row.used.plus(self.ask);
-        if !row.feasible || row.used.exceeds(self.ask, row.capacity).is_some() {
+        if !row.feasible || row.used.exceeded_dimension(self.ask, row.capacity).is_some() {
             return None;
         }
-        let mut scores = vec![binpack::fill(Algorithm::Binpack, used, row.capacity)];
+        let mut scores = vec![binpack::fit_score(Algorithm::Binpack, used, row.capacity)];
         if row.group_allocations > 0 {
             scores.push(-(f64::from(row.group_allocations) + 1.0) / self.count);
         }
@@ -319,9 +334,9 @@ impl Replay {
     /// The best available score, and the score of the chosen node.
     fn place(&mut self, node: nomadd_model::NodeId) -> (f64, Option<f64>) {
         let best = self.rows.iter().filter_map(|row| self.score(row)).fold(f64::NEG_INFINITY, f64::max);
-        let at = self.by_id[&node];
-        let chosen = self.score(&self.rows[at]);
-        let row = &mut self.rows[at];
+        let index = self.by_id[&node];
+        let chosen = self.score(&self.rows[index]);
+        let row = &mut self.rows[index];
         row.used = row.used.plus(self.ask);
         row.group_allocations += 1;
         if let Some((_, used)) = self.spread.get_mut(row.datacenter) {

@@ -26,11 +26,11 @@ pub struct Rule {
     /// The right side.
     pub right: Target,
     /// The operator.
-    pub test: Predicate,
+    pub predicate: Predicate,
     /// `left operator right`, as placement metrics show it.
     pub text: String,
     /// Whether the result can differ between nodes of one class.
-    pub unique: bool,
+    pub is_unique: bool,
 }
 
 impl Rule {
@@ -38,22 +38,22 @@ impl Rule {
     pub fn new(left: &str, operator: &str, right: &str) -> Self {
         let (left_target, right_target) = (Target::parse(left), Target::parse(right));
         Self {
-            test: Predicate::parse(operator, right_target.literal()).for_attribute(left),
+            predicate: Predicate::parse(operator, right_target.literal()).for_attribute(left),
             text: format!("{left} {operator} {right}"),
-            unique: left_target.is_unique() || right_target.is_unique(),
+            is_unique: left_target.is_unique() || right_target.is_unique(),
             left: left_target,
             right: right_target,
         }
     }
 
     /// Whether a node satisfies it.
-    pub fn holds(&self, node: &Node) -> bool {
+    pub fn matches(&self, node: &Node) -> bool {
         let id = if self.left == Target::NodeId || self.right == Target::NodeId {
             node.id.to_string()
         } else {
             String::new()
         };
-        self.test.holds(self.left.resolve(node, &id), self.right.resolve(node, &id))
+        self.predicate.matches(self.left.resolve(node, &id), self.right.resolve(node, &id))
     }
 }
 
@@ -74,7 +74,7 @@ pub struct DistinctProperty {
     /// The property.
     pub target: Target,
     /// How many allocations may share a value.
-    pub allowed: u64,
+    pub max_per_value: u64,
     /// The allocations that count towards the limit.
     pub scope: Scope,
 }
@@ -116,7 +116,7 @@ pub struct Ask<'a> {
     /// Spreads.
     pub spreads: Vec<SpreadAsk>,
     /// The sum of the weights of the spreads.
-    pub spread_weights: f64,
+    pub total_spread_weight: f64,
     /// The first network of the group.
     pub network: Option<&'a NetworkResource>,
     /// The first network of each task that has one (a deprecated form).
@@ -153,7 +153,7 @@ impl<'a> Ask<'a> {
             distinct_properties: Vec::new(),
             affinities: Vec::new(),
             spreads: Vec::new(),
-            spread_weights: 0.0,
+            total_spread_weight: 0.0,
             network: group.networks.first(),
             task_networks: Vec::new(),
             host_volumes: Vec::new(),
@@ -193,7 +193,7 @@ impl<'a> Ask<'a> {
             task_lifecycles: group.tasks.iter().map(|task| (task.name.clone(), task.lifecycle.clone())).collect(),
             tasks: group.tasks.iter().map(|task| (task.name.clone(), ask.task_resources(task))).collect(),
         });
-        ask.amount = Amount::of(&Footprint::of(&ask.template));
+        ask.amount = Amount::from_footprint(&Footprint::from_resources(&ask.template));
         ask
     }
 
@@ -233,7 +233,7 @@ impl<'a> Ask<'a> {
             "distinct_property" => self.distinct_properties.push(DistinctProperty {
                 name: l_target.clone(),
                 target: Target::parse(l_target),
-                allowed: r_target.parse().unwrap_or(1),
+                max_per_value: r_target.parse().unwrap_or(1),
                 scope,
             }),
             _ => {
@@ -257,7 +257,7 @@ impl<'a> Ask<'a> {
         if sum > 0.0 && sum < count {
             desired.insert("*".to_owned(), count - sum);
         }
-        self.spread_weights += spread.weight as f64;
+        self.total_spread_weight += spread.weight as f64;
         self.spreads.push(SpreadAsk {
             target: Target::parse(&spread.attribute),
             weight: spread.weight as f64,
@@ -300,7 +300,7 @@ impl<'a> Ask<'a> {
     }
 
     /// Whether each allocation needs its own assignment of ports, cores or devices.
-    pub fn is_individual(&self) -> bool {
+    pub fn needs_assignment(&self) -> bool {
         self.cores > 0 || !self.devices.is_empty() || !self.task_networks.is_empty() || self.network.is_some()
     }
 }

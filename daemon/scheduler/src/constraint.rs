@@ -46,7 +46,7 @@ pub enum Predicate {
     /// String equality.
     Equal,
     /// String inequality. A missing side counts as the empty string.
-    Different,
+    NotEqual,
     /// Compares as integers if possible, then as floats, and otherwise as bytes.
     Order(Comparison),
     /// Version requirements; `None` when the right side is only known per node or does not parse.
@@ -87,7 +87,7 @@ pub enum Comparison {
 
 impl Comparison {
     /// Whether an ordering satisfies it.
-    pub const fn holds(self, ordering: Ordering) -> bool {
+    pub const fn matches(self, ordering: Ordering) -> bool {
         match self {
             Self::Less => ordering.is_lt(),
             Self::LessOrEqual => ordering.is_le(),
@@ -102,7 +102,7 @@ impl Predicate {
     pub fn parse(operator: &str, right: Option<&str>) -> Self {
         match operator {
             "=" | "==" | "is" => Self::Equal,
-            "!=" | "not" => Self::Different,
+            "!=" | "not" => Self::NotEqual,
             "<" => Self::Order(Comparison::Less),
             "<=" => Self::Order(Comparison::LessOrEqual),
             ">" => Self::Order(Comparison::Greater),
@@ -131,7 +131,7 @@ impl Predicate {
     }
 
     /// Why a node's value cannot be compared in the way that the operator suggests, as a clause that follows the value.
-    pub fn incomparable(&self, left: &str, right: &str) -> Option<&'static str> {
+    pub fn incomparable_reason(&self, left: &str, right: &str) -> Option<&'static str> {
         match self {
             Self::Version { strict, is_kernel, .. } => match Version::parse_node_value(left, *is_kernel) {
                 None => Some("is not a version, so it never matches"),
@@ -148,11 +148,11 @@ impl Predicate {
     }
 
     /// Whether `left` and `right` satisfy the predicate. `None` is a missing attribute.
-    pub fn holds(&self, left: Option<&str>, right: Option<&str>) -> bool {
+    pub fn matches(&self, left: Option<&str>, right: Option<&str>) -> bool {
         match self {
             Self::IsSet => left.is_some(),
             Self::IsNotSet => left.is_none(),
-            Self::Different => left.unwrap_or_default() != right.unwrap_or_default(),
+            Self::NotEqual => left.unwrap_or_default() != right.unwrap_or_default(),
             Self::Unknown => false,
             _ => match (left, right) {
                 (Some(left), Some(right)) => self.compare(left, right),
@@ -164,26 +164,26 @@ impl Predicate {
     fn compare(&self, left: &str, right: &str) -> bool {
         match self {
             Self::Equal => left == right,
-            Self::Order(comparison) => comparison.holds(order(left, right)),
+            Self::Order(comparison) => comparison.matches(compare_values(left, right)),
             Self::Version { strict, requirements, is_kernel } => {
                 let Some(version) = Version::parse_node_value(left, *is_kernel) else { return false };
                 match requirements {
-                    Some(requirements) => requirements.match_version(&version),
-                    None => Requirements::parse(right, *strict).is_ok_and(|parsed| parsed.match_version(&version)),
+                    Some(requirements) => requirements.matches(&version),
+                    None => Requirements::parse(right, *strict).is_ok_and(|parsed| parsed.matches(&version)),
                 }
             }
             Self::Regexp(Some(regex)) => regex.is_match(left),
             Self::Regexp(None) => Regex::new(right).is_ok_and(|regex| regex.is_match(left)),
-            Self::ContainsAll => items(right).all(|wanted| items(left).any(|item| item == wanted)),
-            Self::ContainsAny => items(right).any(|wanted| items(left).any(|item| item == wanted)),
-            Self::Different | Self::IsSet | Self::IsNotSet | Self::Unknown => false,
+            Self::ContainsAll => items(right).all(|required| items(left).any(|item| item == required)),
+            Self::ContainsAny => items(right).any(|required| items(left).any(|item| item == required)),
+            Self::NotEqual | Self::IsSet | Self::IsNotSet | Self::Unknown => false,
         }
     }
 }
 
 /// Whether `left operator right` holds. `None` is a missing attribute.
 pub fn check(operator: &str, left: Option<&str>, right: Option<&str>) -> bool {
-    Predicate::parse(operator, None).holds(left, right)
+    Predicate::parse(operator, None).matches(left, right)
 }
 
 /// Checks that a constraint is well-formed.
@@ -219,7 +219,7 @@ pub fn validate(operator: &str, left: &str, right: &str) -> Result<(), Constrain
             needs_left()?;
             needs_right()?;
             match Regex::new(right) {
-                Err(source) if !interpolated => Err(ConstraintError::Regexp(one_line(&source.to_string()))),
+                Err(source) if !interpolated => Err(ConstraintError::Regexp(last_line(&source.to_string()))),
                 _ => Ok(()),
             }
         }
@@ -244,7 +244,7 @@ pub fn validate(operator: &str, left: &str, right: &str) -> Result<(), Constrain
 }
 
 /// Returns the last line of a multi-line regex error, which states the cause.
-fn one_line(text: &str) -> String {
+fn last_line(text: &str) -> String {
     text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
@@ -253,7 +253,7 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Compares as integers if both sides are integers, then as floats, and otherwise as bytes.
-fn order(left: &str, right: &str) -> Ordering {
+fn compare_values(left: &str, right: &str) -> Ordering {
     if let (Ok(left), Ok(right)) = (left.parse::<i64>(), right.parse::<i64>()) {
         return left.cmp(&right);
     }
@@ -315,25 +315,25 @@ mod tests {
             "6.1.21-v8+",
             "6.6.31+rpt-rpi-v8",
         ];
-        let holds = |left, operator, right| {
+        let is_match = |left, operator, right| {
             Predicate::parse(operator, Some(right))
                 .for_attribute("${attr.kernel.version}")
-                .holds(Some(left), Some(right))
+                .matches(Some(left), Some(right))
         };
         for (kernel, operator) in kernels.into_iter().flat_map(|kernel| [(kernel, "version"), (kernel, "semver")]) {
-            assert!(holds(kernel, operator, ">= 4.19.0, < 7"), "{kernel} {operator}");
-            assert!(!holds(kernel, operator, ">= 6.10"), "{kernel} {operator}");
+            assert!(is_match(kernel, operator, ">= 4.19.0, < 7"), "{kernel} {operator}");
+            assert!(!is_match(kernel, operator, ">= 6.10"), "{kernel} {operator}");
         }
-        assert!(holds("6.1.0-18-amd64", "semver", ">= 6.1.0") && holds("6.1.0-18-amd64", "version", "~> 6.1"));
-        assert!(holds("5.15.0-105-generic", "version", ">= 5.15.0-99"));
-        assert!(!holds("5.15.0-99-generic", "semver", ">= 5.15.0-105"));
-        assert!(!holds("6.9.0-rc3", "semver", ">= 6.9.0"));
+        assert!(is_match("6.1.0-18-amd64", "semver", ">= 6.1.0") && is_match("6.1.0-18-amd64", "version", "~> 6.1"));
+        assert!(is_match("5.15.0-105-generic", "version", ">= 5.15.0-99"));
+        assert!(!is_match("5.15.0-99-generic", "semver", ">= 5.15.0-105"));
+        assert!(!is_match("6.9.0-rc3", "semver", ">= 6.9.0"));
         assert!(check("version", Some("6.8.9-300.fc40.x86_64"), Some(">= 4.19")), "regardless of the attribute name");
         assert!(!check("semver", Some("1.0.0-0.3.7"), Some(">= 1.0.0")), "a numeric suffix is still a pre-release");
     }
 
     #[test]
-    fn a_missing_attribute_only_passes_what_does_not_need_it() {
+    fn missing_attribute_matches_only_negative_operators() {
         for (operator, expected) in [
             ("=", false),
             ("!=", true),
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_learns_what_is_wrong() {
+    fn validation_errors_name_the_problem() {
         for (operator, left, right, message) in [
             ("regexp", "${attr.x}", "(", "regular expression failed to compile: unclosed group"),
             ("version", "${attr.x}", "soon", "version constraint is invalid: malformed constraint \"soon\""),

@@ -4,7 +4,7 @@
 use nomadd_model::{DependencyState, DependencyStatus, Job, Text};
 use nomadd_state::{Gates, State};
 
-use crate::evaluation::Report;
+use crate::evaluation::EvaluationReport;
 
 /// The state of every `depends_on` block of a job.
 pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
@@ -12,13 +12,13 @@ pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
 }
 
 /// Decides which groups of one job may be placed.
-pub(crate) struct Gatekeeper {
+pub(crate) struct DependencyGate {
     gates: Gates,
     /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed itself.
     is_parent: bool,
 }
 
-impl Gatekeeper {
+impl DependencyGate {
     pub(crate) fn new(state: &State, job: Option<&Job>) -> Self {
         let job = job.filter(|job| !job.stop);
         Self {
@@ -27,16 +27,16 @@ impl Gatekeeper {
         }
     }
 
-    pub(crate) fn is_open(&self, group: &str) -> bool {
-        !self.is_parent && self.gates.of(group) == DependencyState::Met
+    pub(crate) fn allows_placement(&self, group: &str) -> bool {
+        !self.is_parent && self.gates.state_for_group(group) == DependencyState::Met
     }
 
     /// Records that unmet dependencies have blocked some placements of a group.
-    pub(crate) fn record_blocked(&self, report: &mut Report<'_>, group: &Text, placements: usize) {
+    pub(crate) fn record_blocked(&self, report: &mut EvaluationReport<'_>, group: &Text, placements: usize) {
         if self.is_parent || placements == 0 {
             return;
         }
-        if self.gates.of(group) == DependencyState::Failed {
+        if self.gates.state_for_group(group) == DependencyState::Failed {
             report.failed_groups.push(group.clone());
         } else {
             report.waiting_groups.push(group.clone());

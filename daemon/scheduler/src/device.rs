@@ -11,12 +11,12 @@ use nomadd_model::{AllocatedDeviceResource, AllocatedResources, Attribute, Node,
 use crate::constraint::{Comparison, Predicate};
 
 /// Identifies a device group: vendor, type and name.
-type Group = (String, String, String);
+type DeviceGroupKey = (String, String, String);
 
 /// The device instances that are in use on a node.
 #[derive(Debug, Clone, Default)]
 pub struct DeviceTable {
-    taken: BTreeMap<Group, BTreeSet<String>>,
+    taken: BTreeMap<DeviceGroupKey, BTreeSet<String>>,
 }
 
 impl DeviceTable {
@@ -51,18 +51,18 @@ impl DeviceTable {
             if free.len() < requested {
                 continue;
             }
-            let sum = affinity(group, request);
-            if best.as_ref().is_none_or(|(score, ..)| sum > *score) {
-                best = Some((sum, group, free));
+            let affinity_sum = affinity_score(group, request);
+            if best.as_ref().is_none_or(|(score, ..)| affinity_sum > *score) {
+                best = Some((affinity_sum, group, free));
             }
         }
-        let Some((sum, group, ids)) = best else {
+        let Some((affinity_sum, group, ids)) = best else {
             return Err(if matched { "no devices match request".into() } else { "missing devices".into() });
         };
         let key = (group.vendor.clone(), group.kind.clone(), group.name.clone());
         self.taken.entry(key).or_default().extend(ids.iter().cloned());
         let (name, kind, vendor) = (group.name.clone(), group.kind.clone(), group.vendor.clone());
-        Ok((AllocatedDeviceResource { device_ids: ids, name, kind, vendor }, sum))
+        Ok((AllocatedDeviceResource { device_ids: ids, name, kind, vendor }, affinity_sum))
     }
 }
 
@@ -77,11 +77,11 @@ pub fn total_weight(request: &RequestedDevice) -> f64 {
     request.affinities.iter().map(|affinity| affinity.weight.abs() as f64).sum()
 }
 
-fn affinity(group: &NodeDeviceResource, request: &RequestedDevice) -> f64 {
+fn affinity_score(group: &NodeDeviceResource, request: &RequestedDevice) -> f64 {
     let matching = request
         .affinities
         .iter()
-        .filter(|affinity| holds(group, &affinity.l_target, &affinity.operand, &affinity.r_target));
+        .filter(|affinity| matches_constraint(group, &affinity.l_target, &affinity.operand, &affinity.r_target));
     matching.map(|affinity| affinity.weight as f64).sum()
 }
 
@@ -93,7 +93,11 @@ fn matches_request(group: &NodeDeviceResource, request: &RequestedDevice) -> boo
         (Some(vendor), Some(kind), Some(name)) => group.vendor == vendor && group.kind == kind && group.name == name,
         _ => false,
     };
-    name_matches && request.constraints.iter().all(|rule| holds(group, &rule.l_target, &rule.operand, &rule.r_target))
+    name_matches
+        && request
+            .constraints
+            .iter()
+            .all(|rule| matches_constraint(group, &rule.l_target, &rule.operand, &rule.r_target))
 }
 
 /// A device attribute or a literal: a number in its base unit, a boolean or a string.
@@ -104,7 +108,7 @@ enum Value<'a> {
     Text(Cow<'a, str>),
 }
 
-fn holds(group: &NodeDeviceResource, left: &str, operator: &str, right: &str) -> bool {
+fn matches_constraint(group: &NodeDeviceResource, left: &str, operator: &str, right: &str) -> bool {
     let (left, right) = (resolve(group, left), resolve(group, right));
     match operator {
         "is_set" => return left.is_some(),
@@ -121,11 +125,11 @@ fn holds(group: &NodeDeviceResource, left: &str, operator: &str, right: &str) ->
         ">" => Comparison::Greater,
         ">=" => Comparison::GreaterOrEqual,
         _ => {
-            let (Some(left), Some(right)) = (text_of(&left), text_of(&right)) else { return false };
-            return Predicate::parse(operator, Some(&right)).holds(Some(&left), Some(&right));
+            let (Some(left), Some(right)) = (as_text(&left), as_text(&right)) else { return false };
+            return Predicate::parse(operator, Some(&right)).matches(Some(&left), Some(&right));
         }
     };
-    compare(&left, &right).is_some_and(|ordering| comparison.holds(ordering))
+    compare(&left, &right).is_some_and(|ordering| comparison.matches(ordering))
 }
 
 /// Returns `None` if the kinds or units differ. No operator matches in that case.
@@ -138,7 +142,7 @@ fn compare(left: &Value<'_>, right: &Value<'_>) -> Option<std::cmp::Ordering> {
     }
 }
 
-fn text_of(value: &Value<'_>) -> Option<String> {
+fn as_text(value: &Value<'_>) -> Option<String> {
     match value {
         Value::Text(text) => Some(text.clone().into_owned()),
         Value::Number(number, "") => Some(number.to_string()),
@@ -147,7 +151,7 @@ fn text_of(value: &Value<'_>) -> Option<String> {
 }
 
 fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'a>> {
-    let Some(inner) = target.strip_prefix("${") else { return Some(literal(target)) };
+    let Some(inner) = target.strip_prefix("${") else { return Some(parse_literal(target)) };
     let inner = inner.strip_suffix('}').unwrap_or(inner);
     let text = |text: &'a str| Some(Value::Text(Cow::Borrowed(text)));
     match inner {
@@ -164,7 +168,7 @@ fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'
             let number = int_val.map(|number| number as f64).or(*float_val);
             match (number, bool_val, string_val) {
                 (Some(number), ..) => {
-                    let (scale, base) = scale_of(unit)?;
+                    let (scale, base) = unit_scale(unit)?;
                     Some(Value::Number(number * scale, base))
                 }
                 (_, Some(boolean), _) => Some(Value::Boolean(*boolean)),
@@ -176,11 +180,11 @@ fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'
 }
 
 /// Parses `24 GiB`, `1.5`, `true` or a string.
-fn literal(text: &str) -> Value<'_> {
+fn parse_literal(text: &str) -> Value<'_> {
     let trimmed = text.trim();
     let digits = trimmed.find(|c: char| !matches!(c, '0'..='9' | '.' | '-' | '+')).unwrap_or(trimmed.len());
     let (number, unit) = trimmed.split_at(digits);
-    if let (Ok(number), Some((scale, base))) = (number.parse::<f64>(), scale_of(unit.trim())) {
+    if let (Ok(number), Some((scale, base))) = (number.parse::<f64>(), unit_scale(unit.trim())) {
         return Value::Number(number * scale, base);
     }
     match trimmed {
@@ -191,15 +195,16 @@ fn literal(text: &str) -> Value<'_> {
 }
 
 /// Returns the factor that converts a unit to its base unit, and the base unit.
-fn scale_of(unit: &str) -> Option<(f64, &'static str)> {
+fn unit_scale(unit: &str) -> Option<(f64, &'static str)> {
     let (per_second, unit) = match unit.strip_suffix("/s") {
         Some(rest) => (true, rest),
         None => (false, unit),
     };
     const BINARY: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     const DECIMAL: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
-    let power =
-        |units: &[&str; 6], base: f64| units.iter().position(|known| *known == unit).map(|at| base.powi(at as i32 + 1));
+    let power = |units: &[&str; 6], base: f64| {
+        units.iter().position(|candidate| *candidate == unit).map(|index| base.powi(index as i32 + 1))
+    };
     let bytes = power(&BINARY, 1024.0).or(power(&DECIMAL, 1000.0)).or(match unit {
         "B" => Some(1.0),
         "KB" => Some(1000.0),
@@ -277,14 +282,18 @@ mod tests {
             (">", "10 GHz", false),
             ("=", "x", false),
         ] {
-            assert_eq!(holds(&group, "${device.attr.memory}", operator, right), expected, "{operator} {right}");
+            assert_eq!(
+                matches_constraint(&group, "${device.attr.memory}", operator, right),
+                expected,
+                "{operator} {right}"
+            );
         }
-        assert!(holds(&group, "${device.ids}", "set_contains", "a"));
-        assert!(holds(&group, "${device.model}", "regexp", "^a1"));
+        assert!(matches_constraint(&group, "${device.ids}", "set_contains", "a"));
+        assert!(matches_constraint(&group, "${device.model}", "regexp", "^a1"));
     }
 
     #[test]
-    fn the_group_with_the_higher_affinity_is_given_out_until_it_is_empty() {
+    fn higher_affinity_group_is_assigned_until_it_is_exhausted() {
         let mut node = Node::default();
         node.node_resources.devices = vec![gpu("small", 8_192, &["s"]), gpu("big", 40_960, &["b"])];
         let mut requested = request("gpu", 1);

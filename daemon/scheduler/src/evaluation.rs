@@ -30,7 +30,7 @@ pub mod text {
 }
 
 /// Accumulates the results of one evaluation.
-pub(crate) struct Report<'a> {
+pub(crate) struct EvaluationReport<'a> {
     pub(crate) evaluation: &'a Evaluation,
     pub(crate) plan: Plan,
     pub(crate) queued: BTreeMap<Text, i64>,
@@ -49,7 +49,7 @@ pub(crate) struct Report<'a> {
     escaped: bool,
 }
 
-impl<'a> Report<'a> {
+impl<'a> EvaluationReport<'a> {
     pub(crate) fn new(evaluation: &'a Evaluation, plan: Plan) -> Self {
         Self {
             evaluation,
@@ -85,7 +85,7 @@ impl<'a> Report<'a> {
             if let Some(desired) = self.annotations.desired_tg_updates.get_mut(&*group) {
                 desired.preemptions += 1;
             }
-            self.annotations.preempted_allocs.extend(state.allocation(id).map(|victim| stub(state, victim)));
+            self.annotations.preempted_allocs.extend(state.allocation(id).map(|victim| preempted_stub(state, victim)));
         }
     }
 
@@ -108,14 +108,14 @@ impl<'a> Report<'a> {
     /// Gives stopped allocations on unreachable nodes a terminal client status, because their clients cannot report
     /// one.
     fn mark_stopped_terminal(&mut self, state: &State) {
-        let is_gone = |allocation: &Allocation| {
-            let group = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
+        let is_on_lost_node = |allocation: &Allocation| {
+            let group = state.job_for_allocation(allocation).and_then(|job| job.group(&allocation.task_group));
             let rules = group.map(TaskGroup::disconnect_rules).unwrap_or_default();
             is_node_gone(state.node(allocation.node_id).map(AsRef::as_ref), rules)
         };
         for stop in self.plan.stops.iter_mut().filter(|stop| stop.desired_status.is_terminal()) {
             let non_terminal = state.allocation(stop.id).filter(|allocation| !allocation.client_status.is_terminal());
-            if stop.client_status.is_none() && non_terminal.is_some_and(|allocation| is_gone(allocation)) {
+            if stop.client_status.is_none() && non_terminal.is_some_and(|allocation| is_on_lost_node(allocation)) {
                 stop.client_status = Some(ClientStatus::Lost);
             }
         }
@@ -196,7 +196,7 @@ impl<'a> Report<'a> {
             }
         }
         created.extend(self.wait_for_dependencies(state, &mut evaluation, ids, context));
-        for FollowUp { id, at, kind } in self.follow_ups.drain(..) {
+        for FollowUp { id, due_at, kind } in self.follow_ups.drain(..) {
             let trigger = match kind {
                 FollowUpKind::Reschedule => Trigger::Reschedule,
                 FollowUpKind::Disconnect => Trigger::MaxDisconnectTimeout,
@@ -205,14 +205,14 @@ impl<'a> Report<'a> {
             // This is not linked through `next_eval`, because a monitor would follow the link and wait until the
             // evaluation is due.
             created.push(Evaluation {
-                wait_until: at,
+                wait_until: due_at,
                 status_description: text::DELAYED.into(),
                 ..follow_up(&evaluation, id, trigger, context)
             });
         }
         let plan = std::mem::take(&mut self.plan);
         Outcome {
-            plan: (!is_empty(&plan)).then_some(plan),
+            plan: (!is_empty_plan(&plan)).then_some(plan),
             evaluation,
             created,
             annotations: Some(self.annotations.clone()),
@@ -221,7 +221,7 @@ impl<'a> Report<'a> {
 }
 
 /// A preempted allocation as `job plan` lists it.
-fn stub(state: &State, allocation: &Allocation) -> AllocationListStub {
+fn preempted_stub(state: &State, allocation: &Allocation) -> AllocationListStub {
     AllocationListStub {
         client_description: allocation.client_description.clone(),
         client_status: allocation.client_status,
@@ -232,7 +232,7 @@ fn stub(state: &State, allocation: &Allocation) -> AllocationListStub {
         eval_id: allocation.eval_id,
         id: allocation.id,
         job_id: allocation.job_id.clone(),
-        job_type: state.job_of(allocation).map(|job| job.kind).unwrap_or_default(),
+        job_type: state.job_for_allocation(allocation).map(|job| job.kind).unwrap_or_default(),
         job_version: allocation.job_version,
         modify_index: allocation.modify_index,
         modify_time: allocation.modify_time,
@@ -265,7 +265,7 @@ pub(crate) fn follow_up(previous: &Evaluation, id: EvaluationId, trigger: Trigge
 }
 
 /// Whether a plan changes nothing.
-pub fn is_empty(plan: &Plan) -> bool {
+pub fn is_empty_plan(plan: &Plan) -> bool {
     plan.placements.iter().all(|batch| batch.placements.is_empty())
         && plan.in_place.is_empty()
         && plan.stops.is_empty()
@@ -275,7 +275,7 @@ pub fn is_empty(plan: &Plan) -> bool {
 }
 
 /// The outcome after too many rejected plans: the evaluation fails, and a blocked evaluation retries later.
-pub fn out_of_attempts(evaluation: &Evaluation, limit: u32, context: &Context) -> Outcome {
+pub fn max_attempts_outcome(evaluation: &Evaluation, limit: u32, context: &Context) -> Outcome {
     let mut ids = Random::new(context.seed, evaluation.id);
     let blocked = Evaluation {
         status: EvaluationStatus::Blocked,

@@ -17,7 +17,7 @@ pub mod distinct;
 pub mod volumes;
 
 /// The reason that a node is filtered out.
-pub type Reason = String;
+pub type FilterReason = String;
 
 /// The name of the pool that holds every node.
 const ALL_POOL: &str = "all";
@@ -31,35 +31,35 @@ pub fn is_in_scope(job: &Job, node: &Node) -> bool {
 }
 
 /// Runs the checks that apply to a whole class, on a sample node.
-pub fn class_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    job_verdict(ask, node)?;
+pub fn check_class(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
+    check_job(ask, node)?;
     check_features(ask, node)?;
     check_drivers(ask, node)?;
-    check_rules(ask.group_rules.iter().filter(|rule| !rule.unique), node)?;
+    check_rules(ask.group_rules.iter().filter(|rule| !rule.is_unique), node)?;
     check_network(ask, node)?;
     check_volumes(ask, node)
 }
 
 /// Runs the class checks whose result cannot change while a node keeps its computed class. A recovered driver or a new
 /// volume or network does not change that class, so a job that lacks one must be evaluated again.
-pub fn check_stable_class_rules(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    job_verdict(ask, node)?;
-    check_rules(ask.group_rules.iter().filter(|rule| !rule.unique), node)
+pub fn check_stable_class_rules(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
+    check_job(ask, node)?;
+    check_rules(ask.group_rules.iter().filter(|rule| !rule.is_unique), node)
 }
 
 /// Runs the job-level class checks.
-pub fn job_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    check_rules(ask.job_rules.iter().filter(|rule| !rule.unique), node)
+pub fn check_job(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
+    check_rules(ask.job_rules.iter().filter(|rule| !rule.is_unique), node)
 }
 
 /// Whether the result can differ between nodes of one class.
-pub fn needs_node_verdict(ask: &Ask<'_>) -> bool {
-    !ask.devices.is_empty() || ask.rules().any(|rule| rule.unique)
+pub fn needs_node_check(ask: &Ask<'_>) -> bool {
+    !ask.devices.is_empty() || ask.rules().any(|rule| rule.is_unique)
 }
 
 /// Runs the checks that are specific to a node.
-pub fn node_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    check_rules(ask.rules().filter(|rule| rule.unique), node)?;
+pub fn check_node(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
+    check_rules(ask.rules().filter(|rule| rule.is_unique), node)?;
     if !ask.devices.is_empty() && !device::has_devices(node, ask.devices.iter().map(|(_, request)| *request)) {
         return Err("missing devices".to_owned());
     }
@@ -67,13 +67,13 @@ pub fn node_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
 }
 
 /// Runs both the class checks and the node checks.
-pub fn verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
-    class_verdict(ask, node)?;
-    node_verdict(ask, node)
+pub fn check_all(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
+    check_class(ask, node)?;
+    check_node(ask, node)
 }
 
-fn check_rules<'a>(mut rules: impl Iterator<Item = &'a Rule>, node: &Node) -> Result<(), Reason> {
-    match rules.find(|rule| !rule.holds(node)) {
+fn check_rules<'a>(mut rules: impl Iterator<Item = &'a Rule>, node: &Node) -> Result<(), FilterReason> {
+    match rules.find(|rule| !rule.matches(node)) {
         Some(rule) => Err(rule.text.clone()),
         None => Ok(()),
     }
@@ -92,12 +92,12 @@ pub fn missing_drivers<'a>(ask: &Ask<'a>, node: &Node) -> Vec<&'a str> {
     ask.drivers.iter().copied().filter(|name| !usable(name)).collect()
 }
 
-fn check_drivers(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+fn check_drivers(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     if missing_drivers(ask, node).is_empty() { Ok(()) } else { Err("missing drivers".to_owned()) }
 }
 
 /// Checks that a node supports the requested network mode and has the host networks of the ports.
-pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     let Some(network) = ask.network else { return Ok(()) };
     let mode = network.mode.as_str();
     if !matches!(mode, "" | "host" | "none") {
@@ -127,10 +127,10 @@ pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
 
 /// Resolves a port's host network on a node. The name may be a reference such as `${meta.uplink}`.
 pub fn host_network(port: &Port, node: &Node) -> Option<String> {
-    distinct::value_of(&Target::parse(&port.host_network), node)
+    distinct::resolve_target(&Target::parse(&port.host_network), node)
 }
 
-fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     if missing_volumes(ask, node).next().is_none() { Ok(()) } else { Err("missing compatible host volumes".to_owned()) }
 }
 
@@ -156,7 +156,7 @@ pub fn missing_features(ask: &Ask<'_>, node: &Node) -> Vec<Feature> {
     ask.features.iter().copied().filter(|feature| !node.has_feature(*feature)).collect()
 }
 
-fn check_features(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+fn check_features(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     match missing_features(ask, node).first() {
         Some(feature) => Err(format!("missing node feature {feature}")),
         None => Ok(()),

@@ -11,36 +11,39 @@ use crate::rank::binpack::Amount;
 
 /// Rechecks constraints, drivers, volumes and resources, excluding the allocation's own usage. It keeps its ports,
 /// devices and reserved cores.
-pub fn in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> bool {
+pub fn fits_in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> bool {
     let Some(row) = placer.fleet.find(allocation.node_id) else { return false };
     let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else { return false };
-    if feasible::verdict(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
+    if feasible::check_all(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
         return false;
     }
-    let own_usage = Amount::of(&Footprint::of(&allocation.allocated_resources));
-    node_row.used.minus(own_usage).exceeds(amount_on(ask, node), node_row.capacity).is_none()
+    let own_usage = Amount::from_footprint(&Footprint::from_resources(&allocation.allocated_resources));
+    node_row.used.minus(own_usage).exceeded_dimension(amount_on(ask, node), node_row.capacity).is_none()
 }
 
 /// Whether the allocation still satisfies `distinct_hosts` and `distinct_property`.
 fn satisfies_distinct(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation, node: &Node) -> bool {
     let state = placer.state;
-    let is_other = |other: &Allocation| other.id != allocation.id && is_live(other) && !placer.is_stopped(other.id);
+    let is_other_live =
+        |other: &Allocation| other.id != allocation.id && is_live(other) && !placer.is_stopped(other.id);
     if let Some(scope) = ask.distinct_hosts {
         let conflicts = |other: &Allocation| {
             (&other.namespace, &other.job_id) == (&allocation.namespace, &allocation.job_id)
                 && (scope == Scope::Job || other.task_group == allocation.task_group)
         };
-        if state.allocations_by_node(allocation.node_id).any(|other| conflicts(other) && is_other(other)) {
+        if state.allocations_by_node(allocation.node_id).any(|other| conflicts(other) && is_other_live(other)) {
             return false;
         }
     }
     if ask.distinct_properties.is_empty() {
         return true;
     }
-    let mut properties = feasible::distinct::Properties::new(ask);
-    for other in state.allocations_by_job(&allocation.namespace, &allocation.job_id).filter(|other| is_other(other)) {
+    let mut properties = feasible::distinct::PropertyCounts::new(ask);
+    for other in
+        state.allocations_by_job(&allocation.namespace, &allocation.job_id).filter(|other| is_other_live(other))
+    {
         if let Some(node) = state.node(other.node_id) {
-            properties.count(node, other.task_group == allocation.task_group, true);
+            properties.update_count(node, other.task_group == allocation.task_group, true);
         }
     }
     properties.check(node).is_ok()

@@ -1,7 +1,7 @@
 //! The fleet: all nodes as dense rows sorted by ID, updated incrementally from state to state.
 //!
 //! Each worker caches one between evaluations, so an evaluation only pays for the nodes that changed. An evaluation
-//! borrows the rows, modifies them, and reverts its changes with `restore`.
+//! borrows the rows, modifies them, and reverts its changes with `revert`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Row {
     /// The dimension that `ask` would exhaust, if any.
     #[inline]
     pub fn exhausted_dimension(&self, ask: Amount) -> Option<&'static str> {
-        match self.used.exceeds(ask, self.capacity) {
+        match self.used.exceeded_dimension(ask, self.capacity) {
             None if self.max_allocations > 0 && self.allocations >= self.max_allocations => {
                 Some("max allocation exceeded")
             }
@@ -49,7 +49,7 @@ impl Row {
 pub struct RowFlags(u32);
 
 impl RowFlags {
-    fn of(row: &Row) -> Self {
+    fn from_row(row: &Row) -> Self {
         Self(row.class << 2 | u32::from(row.changed) << 1 | u32::from(row.ready))
     }
     /// The class of the row.
@@ -92,7 +92,7 @@ pub struct Fleet {
     class_ids: HashMap<String, u32>,
     node_classes: Vec<Text>,
     ready_by_class: Vec<u32>,
-    touched: Vec<(u32, Row)>,
+    undo_log: Vec<(u32, Row)>,
     /// The node table that the rows were built from.
     table: NodeTable,
     score_caches: Vec<ScoreCache>,
@@ -103,7 +103,7 @@ pub struct Fleet {
 /// A pool of buffers. Allocating fleet-sized buffers for each group costs more than filling them.
 #[derive(Debug, Default, Clone)]
 pub struct Buffers {
-    numbers: Vec<Vec<u32>>,
+    u32_buffers: Vec<Vec<u32>>,
     /// Buffers for ranking index entries.
     pub entries: Vec<Vec<Entry>>,
 }
@@ -123,15 +123,15 @@ pub struct ScoreCache {
 impl Buffers {
     /// Takes a zeroed buffer from the pool.
     pub fn take(&mut self, length: usize) -> Vec<u32> {
-        let mut list = self.numbers.pop().unwrap_or_default();
-        list.clear();
-        list.resize(length, 0);
-        list
+        let mut buffer = self.u32_buffers.pop().unwrap_or_default();
+        buffer.clear();
+        buffer.resize(length, 0);
+        buffer
     }
     /// Returns a buffer to the pool.
-    pub fn put(&mut self, list: Vec<u32>) {
-        if list.capacity() > 0 && self.numbers.len() < 8 {
-            self.numbers.push(list);
+    pub fn put(&mut self, buffer: Vec<u32>) {
+        if buffer.capacity() > 0 && self.u32_buffers.len() < 8 {
+            self.u32_buffers.push(buffer);
         }
     }
 }
@@ -146,12 +146,12 @@ impl Fleet {
 
     /// Updates the fleet to match a state, which may be newer or older.
     pub fn refresh(&mut self, state: &State) {
-        self.restore();
-        let before = std::mem::take(&mut self.table);
-        for change in state.node_changes(&before) {
+        self.revert();
+        let previous_table = std::mem::take(&mut self.table);
+        for change in state.node_changes(&previous_table) {
             let row = match change {
-                NodeChange::Changed(record) => self.find(record.node().id).map(|row| (row as usize, record)),
-                NodeChange::Other => None,
+                NodeChange::Modified(record) => self.find(record.node().id).map(|row| (row as usize, record)),
+                NodeChange::AddedOrRemoved => None,
             };
             match row {
                 Some((position, record)) => self.update(position, record),
@@ -196,7 +196,7 @@ impl Fleet {
             return;
         };
         let same_node = Arc::ptr_eq(cached_record.node(), record.node());
-        let row = row_of(record, if same_node { old.class } else { self.class_of(record.node()) });
+        let row = build_row(record, if same_node { old.class } else { self.class_for_node(record.node()) });
         self.count_ready(old, false);
         self.count_ready(row, true);
         if let (Some(cached_record), Some(cached_row)) = (self.records.get_mut(position), self.rows.get_mut(position)) {
@@ -204,27 +204,27 @@ impl Fleet {
             *cached_row = row;
         }
         self.update_flags(position);
-        for fill in self.score_caches.iter_mut().filter_map(|score_cache| score_cache.scores.get_mut(position)) {
-            *fill = f64::NAN;
+        for score in self.score_caches.iter_mut().filter_map(|score_cache| score_cache.scores.get_mut(position)) {
+            *score = f64::NAN;
         }
     }
 
     fn rebuild(&mut self, state: &State) {
         *self = Self { buffers: std::mem::take(&mut self.buffers), table: state.node_table(), ..Self::default() };
         for record in state.node_records() {
-            let class = self.class_of(record.node());
-            let row = row_of(record, class);
+            let class = self.class_for_node(record.node());
+            let row = build_row(record, class);
             self.count_ready(row, true);
             self.ids.push(record.node().id);
             self.records.push(record.clone());
-            self.flags.push(RowFlags::of(&row));
+            self.flags.push(RowFlags::from_row(&row));
             self.rows.push(row);
         }
     }
 
     fn update_flags(&mut self, position: usize) {
         if let (Some(row_flags), Some(row)) = (self.flags.get_mut(position), self.rows.get(position)) {
-            *row_flags = RowFlags::of(row);
+            *row_flags = RowFlags::from_row(row);
         }
     }
 
@@ -235,7 +235,7 @@ impl Fleet {
     }
 
     /// The class of a node. Unlike the computed class, this also covers driver health and host volumes.
-    fn class_of(&mut self, node: &Arc<Node>) -> u32 {
+    fn class_for_node(&mut self, node: &Arc<Node>) -> u32 {
         let computed = match node.computed_class.as_str() {
             "" => Text::from(nomadd_state::class::computed_class(node)),
             _ => node.computed_class.clone(),
@@ -321,9 +321,9 @@ impl Fleet {
 
     /// Changes a row's usage for the current evaluation only.
     #[inline]
-    pub fn charge(&mut self, row: u32, amount: Amount, allocations: i32) {
+    pub fn add_usage(&mut self, row: u32, amount: Amount, allocations: i32) {
         if let Some(node_row) = self.rows.get_mut(row as usize) {
-            self.touched.push((row, *node_row));
+            self.undo_log.push((row, *node_row));
             node_row.changed = true;
             node_row.used = node_row.used.plus(amount);
             node_row.allocations = node_row.allocations.saturating_add_signed(allocations);
@@ -332,8 +332,8 @@ impl Fleet {
     }
 
     /// Reverts the current evaluation's changes.
-    pub fn restore(&mut self) {
-        while let Some((row, old)) = self.touched.pop() {
+    pub fn revert(&mut self) {
+        while let Some((row, old)) = self.undo_log.pop() {
             if let Some(node_row) = self.rows.get_mut(row as usize) {
                 *node_row = old;
             }
@@ -361,7 +361,7 @@ pub fn capacity(node: &Node) -> Amount {
     }
 }
 
-fn row_of(record: &NodeRecord, class: u32) -> Row {
+fn build_row(record: &NodeRecord, class: u32) -> Row {
     let (node, usage) = (record.node(), record.usage());
     Row {
         capacity: capacity(node),

@@ -12,13 +12,13 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ask::Ask;
-use crate::dependencies::Gatekeeper;
-use crate::evaluation::Report;
+use crate::dependencies::DependencyGate;
+use crate::evaluation::EvaluationReport;
 use crate::feasible::ReadyNodes;
 use crate::fits;
 use crate::fleet::Fleet;
 use crate::ids::Random;
-use crate::placer::{Choice, Placer, Request, Run};
+use crate::placer::{Choice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::classify::mark_terminal;
 use crate::reconcile::deployment::{self, text};
 use crate::reconcile::names::index_of;
@@ -29,21 +29,26 @@ use crate::{Context, Outcome};
 const MAX_INDIVIDUAL_METRICS: usize = 16;
 
 /// Processes an evaluation of a service or batch job.
-pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>, context: &Context) -> Outcome {
+pub(crate) fn process(
+    state: &State,
+    fleet: &mut Fleet,
+    report: &mut EvaluationReport<'_>,
+    context: &Context,
+) -> Outcome {
     let evaluation = report.evaluation;
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
     let stopped = job.as_ref().is_none_or(|job| job.stop);
-    let groups = by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref());
+    let groups = allocations_by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref());
     let is_service = job.as_ref().is_none_or(|job| job.kind == JobType::Service);
 
     let deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id);
     let mut deployments = deployments.rev().filter(|_| is_service);
-    let latest = deployments.next().map(|candidate| &**candidate);
-    let (current, cancelled) = deployment::current(job.as_deref(), latest);
+    let latest_deployment = deployments.next().map(|candidate| &**candidate);
+    let (current, cancelled) = deployment::current(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
 
     let node = |id: NodeId| state.node(id).cloned();
-    let job_of = |allocation: &Allocation| state.job_of(allocation).cloned();
+    let job_of = |allocation: &Allocation| state.job_for_allocation(allocation).cloned();
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
     let cx = ReconcileContext {
         job: job.as_deref(),
@@ -51,41 +56,41 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         now: context.now,
         evaluation: evaluation.id,
         deployment: current,
-        latest,
+        latest_deployment,
         node: &node,
         job_of: &job_of,
         followup_of: &followup_of,
     };
 
     // A stopped job does not need the fleet.
-    let empty = Job::default();
+    let empty_job = Job::default();
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
-    let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty), random);
-    let gatekeeper = Gatekeeper::new(state, job.as_deref());
+    let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty_job), random);
+    let dependency_gate = DependencyGate::new(state, job.as_deref());
     let job_groups = job.iter().flat_map(|job| &job.task_groups).map(|group| (&group.name, group));
     let job_groups: HashMap<_, _> = job_groups.collect();
     let mut results: Vec<(Text, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
         report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
-        reconnect::await_nodes(&cx, &mut allocations);
+        reconnect::keep_unknown_until_node_ready(&cx, &mut allocations);
         let group = job_groups.get(&name).copied();
-        let mut updates = Updates::new(state, job.as_deref(), &name);
+        let mut classifier = UpdateClassifier::new(state, job.as_deref(), &name);
         let mut new_id = || EvaluationId(ids.id());
         let mut result = reconcile::group::reconcile(
             &cx,
             group,
             allocations,
-            &mut |allocation| updates.decide(&mut placer, allocation),
+            &mut |allocation| classifier.decide(&mut placer, allocation),
             &mut new_id,
         );
-        if !gatekeeper.is_open(&name) {
-            gatekeeper.record_blocked(report, &name, result.drop_placements());
+        if !dependency_gate.allows_placement(&name) {
+            dependency_gate.record_blocked(report, &name, result.drop_placements());
         }
         results.push((name, result));
     }
 
-    let mut deployment = deploy(job.as_deref(), report, current, &mut results, context, &mut ids);
+    let mut deployment = prepare_deployment(job.as_deref(), report, current, &mut results, context, &mut ids);
     let finished = finish_deployment(current, &results);
     report.plan.deployment_updates.extend(finished);
     for (name, result) in &mut results {
@@ -104,8 +109,8 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                 .filter(|candidate| candidate.task_groups.contains_key(&name))
                 .map(|candidate| candidate.id)
                 .unwrap_or_default();
-            let GroupResult { baseline, destructive, place, .. } = result;
-            if let Some((baseline, place)) = baseline.filter(|(_, place)| !place.is_empty())
+            let GroupResult { baseline, destructive, place: to_place, .. } = result;
+            if let Some((baseline, to_place)) = baseline.filter(|(_, to_place)| !to_place.is_empty())
                 && let Some(baseline_job) = state.job_version(&job.namespace, &job.id, baseline.version)
                 && let Some(group) = baseline_job.group(&name)
             {
@@ -123,7 +128,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                     state,
                     stopping_by_index: &mut stopping,
                 }
-                .place(Vec::new(), place);
+                .place(Vec::new(), to_place);
                 placer.ready_nodes = ready_nodes;
             }
             let ask = &Ask::new(job, group, state);
@@ -137,11 +142,11 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                 state,
                 stopping_by_index: &mut stopping,
             }
-            .place(destructive, place);
+            .place(destructive, to_place);
         }
     }
     // Every evaluation links to the job's newest deployment, so that a monitor can follow it.
-    if let Some((candidate, job)) = latest.zip(job.as_deref())
+    if let Some((candidate, job)) = latest_deployment.zip(job.as_deref())
         && candidate.job_create_index == job.create_index
     {
         report.deployment_id = candidate.id;
@@ -157,7 +162,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
 }
 
 /// The allocations of a job by group. Every group of the job has an entry.
-pub(crate) fn by_group(
+pub(crate) fn allocations_by_group(
     state: &State,
     namespace: &str,
     job_id: &str,
@@ -178,37 +183,37 @@ pub(crate) fn by_group(
                 groups.len() - 1
             }
         };
-        if let Some((_, list)) = groups.get_mut(position) {
-            list.push(allocation.clone());
+        if let Some((_, allocations)) = groups.get_mut(position) {
+            allocations.push(allocation.clone());
         }
     }
     groups
 }
 
 /// Decides how a group's allocations are updated. Each pair of job versions is compared only once.
-pub(crate) struct Updates<'a> {
+pub(crate) struct UpdateClassifier<'a> {
     state: &'a State,
     job: Option<&'a Job>,
     ask: Option<Ask<'a>>,
-    name: Text,
-    versions: BTreeMap<(u64, u64), bool>,
+    group_name: Text,
+    is_destructive_by_version: BTreeMap<(u64, u64), bool>,
 }
 
-impl<'a> Updates<'a> {
+impl<'a> UpdateClassifier<'a> {
     pub(crate) fn new(state: &'a State, job: Option<&'a Job>, name: &Text) -> Self {
-        Self { state, job, ask: None, name: name.clone(), versions: BTreeMap::new() }
+        Self { state, job, ask: None, group_name: name.clone(), is_destructive_by_version: BTreeMap::new() }
     }
 
     pub(crate) fn decide(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) -> Update {
         let Some(job) = self.job else { return Update::Ignore };
-        if allocation.is_of(job) {
+        if allocation.belongs_to_job_version(job) {
             return Update::Ignore;
         }
-        let old = self.state.job_of(allocation).cloned();
+        let old = self.state.job_for_allocation(allocation).cloned();
         let Some(old) = old else { return Update::Destructive };
-        let name = &self.name;
+        let name = &self.group_name;
         let destructive = *self
-            .versions
+            .is_destructive_by_version
             .entry((allocation.job_create_index, allocation.job_version))
             .or_insert_with(|| tasks_updated(&old, job, name).is_some());
         if destructive {
@@ -221,19 +226,19 @@ impl<'a> Updates<'a> {
         if !crate::feasible::is_in_scope(job, node) {
             return Update::Destructive;
         }
-        let Some(group) = job.group(&self.name) else { return Update::Destructive };
-        if old.group(&self.name).is_some_and(|before| before.max_run_duration != group.max_run_duration) {
+        let Some(group) = job.group(&self.group_name) else { return Update::Destructive };
+        if old.group(&self.group_name).is_some_and(|old_group| old_group.max_run_duration != group.max_run_duration) {
             return Update::InPlace;
         }
         let ask = self.ask.get_or_insert_with(|| Ask::new(job, group, self.state));
-        if fits::in_place(placer, ask, allocation) { Update::InPlace } else { Update::Destructive }
+        if fits::fits_in_place(placer, ask, allocation) { Update::InPlace } else { Update::Destructive }
     }
 }
 
 /// Returns the deployment that placements join, creating or extending it for groups that need one.
-fn deploy(
+fn prepare_deployment(
     job: Option<&Job>,
-    report: &Report<'_>,
+    report: &EvaluationReport<'_>,
     current: Option<&Deployment>,
     results: &mut [(Text, GroupResult)],
     context: &Context,
@@ -280,7 +285,7 @@ fn finish_deployment(current: Option<&Deployment>, results: &[(Text, GroupResult
 
 /// Adds a group's stops, status changes and in-place updates to the plan.
 fn apply_changes(
-    report: &mut Report<'_>,
+    report: &mut EvaluationReport<'_>,
     placer: &mut Placer<'_>,
     result: &mut GroupResult,
     deployment: Option<DeploymentId>,
@@ -311,7 +316,7 @@ fn apply_changes(
 
 /// Places one group.
 struct GroupPlacement<'a, 'b, 'c> {
-    report: &'b mut Report<'c>,
+    report: &'b mut EvaluationReport<'c>,
     placer: &'b mut Placer<'a>,
     ask: &'b Ask<'a>,
     deployment_id: DeploymentId,
@@ -326,19 +331,19 @@ struct GroupPlacement<'a, 'b, 'c> {
 type StoppingAllocations = HashMap<(Text, u64), Vec<Arc<Allocation>>>;
 
 impl GroupPlacement<'_, '_, '_> {
-    fn place(mut self, destructive: Vec<PendingPlacement>, mut place: Vec<PendingPlacement>) {
-        let total = destructive.len() + place.len();
+    fn place(mut self, destructive: Vec<PendingPlacement>, mut to_place: Vec<PendingPlacement>) {
+        let total = destructive.len() + to_place.len();
         if total == 0 {
             return;
         }
         let detailed = total <= MAX_INDIVIDUAL_METRICS;
         let name = &self.ask.group.name;
-        let mut run = Run::new(self.placer, self.ask);
+        let mut run = PlacementRun::new(self.placer, self.ask);
         // Allocations that can stay with their sticky disk go first. Otherwise one that has to move could take that
         // node, and both would lose their data.
-        place.sort_by_key(|pending| self.sticky_row(pending).is_none_or(|row| !run.is_candidate(row)));
+        to_place.sort_by_key(|pending| self.sticky_row(pending).is_none_or(|row| !run.is_candidate(row)));
         let mut batches = Batches::new(name, self.ask);
-        let mut remaining: Vec<PendingPlacement> = destructive.into_iter().chain(place).collect();
+        let mut remaining: Vec<PendingPlacement> = destructive.into_iter().chain(to_place).collect();
         let are_identical = !self.ask.has_volume_per_allocation();
         let mut failure: Option<AllocationMetric>;
         loop {
@@ -374,14 +379,14 @@ impl GroupPlacement<'_, '_, '_> {
         self.report
             .plan
             .placements
-            .extend(batches.batch_list.into_iter().map(|batch| PlacementBatch { job_version, ..batch }));
+            .extend(batches.batches.into_iter().map(|batch| PlacementBatch { job_version, ..batch }));
         run.finish(self.placer);
     }
 
     /// Places one allocation. Its predecessor is stopped only if this succeeds.
     fn place_one(
         &mut self,
-        run: &mut Run<'_, '_>,
+        run: &mut PlacementRun<'_, '_>,
         batches: &mut Batches<'_, '_>,
         pending: &PendingPlacement,
         detailed: bool,
@@ -390,7 +395,7 @@ impl GroupPlacement<'_, '_, '_> {
         if let Some((allocation, _)) = replaced {
             run.stop(self.placer, allocation);
         }
-        let request = self.request(pending, detailed);
+        let request = self.build_request(pending, detailed);
         let choice = run
             .place(self.placer, &request)
             .or_else(|| self.place_after_stopping(run, &request))
@@ -398,11 +403,11 @@ impl GroupPlacement<'_, '_, '_> {
         let selected = choice.and_then(|choice| Some((self.placer.fleet.node(choice.row)?.id, choice)));
         let Some((node, choice)) = selected else {
             if let Some((allocation, _)) = replaced {
-                run.unstop(self.placer, allocation);
+                run.undo_stop(self.placer, allocation);
             }
             return false;
         };
-        let id = self.ids.allocation();
+        let id = self.ids.allocation_id();
         if let Some((allocation, description)) = replaced {
             self.report.plan.stops.push(AllocationStop {
                 id: allocation.id,
@@ -414,15 +419,15 @@ impl GroupPlacement<'_, '_, '_> {
             });
         }
         self.report.preempt(&self.ask.group.name, id, &choice.preempted);
-        let placement = self.placement(id, pending, &choice, node);
+        let placement = self.build_placement(id, pending, &choice, node);
         batches.add(placement, &choice, run, self.placer);
-        run.take(self.placer, &choice);
+        run.commit(self.placer, &choice);
         true
     }
 
     /// Places an allocation into the capacity of stopping allocations with the same name; the client starts it once
     /// they have stopped. This lets a job that is stopped and run again reuse its own ports.
-    fn place_after_stopping(&mut self, run: &mut Run<'_, '_>, request: &Request) -> Option<Choice> {
+    fn place_after_stopping(&mut self, run: &mut PlacementRun<'_, '_>, request: &PlacementRequest) -> Option<Choice> {
         let (state, job, group) = (self.state, self.ask.job, &self.ask.group.name);
         // Built once, because scanning the job's allocations for every placement would take quadratic time.
         let by_index = self.stopping_by_index.get_or_insert_with(|| {
@@ -447,7 +452,7 @@ impl GroupPlacement<'_, '_, '_> {
         let choice = run.place(self.placer, request);
         let node = choice.as_ref().and_then(|choice| self.placer.fleet.node(choice.row)).map(|node| node.id);
         for predecessor in stopping.iter().filter(|predecessor| Some(predecessor.node_id) != node) {
-            run.unstop(self.placer, predecessor);
+            run.undo_stop(self.placer, predecessor);
         }
         choice
     }
@@ -461,24 +466,30 @@ impl GroupPlacement<'_, '_, '_> {
         self.placer.fleet.find(previous.node_id)
     }
 
-    fn request(&self, pending: &PendingPlacement, detailed: bool) -> Request {
+    fn build_request(&self, pending: &PendingPlacement, detailed: bool) -> PlacementRequest {
         let preferred = self.sticky_row(pending);
-        let mut request = Request { index: pending.index, detailed, preferred, ..Request::default() };
+        let mut request = PlacementRequest { index: pending.index, detailed, preferred, ..PlacementRequest::default() };
         let Some(previous) = &pending.previous else { return request };
         if previous.client_status == ClientStatus::Failed {
-            request.penalties.extend(self.placer.fleet.find(previous.node_id));
+            request.penalized_rows.extend(self.placer.fleet.find(previous.node_id));
         }
         for event in previous.reschedule_tracker.iter().flat_map(|tracker| &tracker.events) {
-            request.penalties.extend(self.placer.fleet.find(event.prev_node_id));
+            request.penalized_rows.extend(self.placer.fleet.find(event.prev_node_id));
         }
         request
     }
 
-    fn placement(&self, id: AllocationId, pending: &PendingPlacement, choice: &Choice, node: NodeId) -> Placement {
+    fn build_placement(
+        &self,
+        id: AllocationId,
+        pending: &PendingPlacement,
+        choice: &Choice,
+        node: NodeId,
+    ) -> Placement {
         let tracker = pending.previous.as_ref().filter(|_| pending.reschedule).map(|previous| {
-            let previous_job = self.state.job_of(previous);
+            let previous_job = self.state.job_for_allocation(previous);
             let policy = reschedule::policy(previous_job.map(|job| &**job), previous);
-            Box::new(reschedule::tracker(policy, previous, self.context.now))
+            Box::new(reschedule::next_tracker(policy, previous, self.context.now))
         });
         // A replacement that is not a reschedule inherits the reschedule history.
         let inherited_tracker = || {
@@ -504,17 +515,17 @@ impl GroupPlacement<'_, '_, '_> {
 struct Batches<'a, 'b> {
     name: &'b Text,
     ask: &'b Ask<'a>,
-    batch_list: Vec<PlacementBatch>,
+    batches: Vec<PlacementBatch>,
     by_score: HashMap<u32, usize>,
     individual_batch: Option<usize>,
 }
 
 impl<'a, 'b> Batches<'a, 'b> {
     fn new(name: &'b Text, ask: &'b Ask<'a>) -> Self {
-        Self { name, ask, batch_list: Vec::new(), by_score: HashMap::new(), individual_batch: None }
+        Self { name, ask, batches: Vec::new(), by_score: HashMap::new(), individual_batch: None }
     }
 
-    fn add(&mut self, placement: Placement, choice: &Choice, run: &Run<'_, '_>, placer: &Placer<'_>) {
+    fn add(&mut self, placement: Placement, choice: &Choice, run: &PlacementRun<'_, '_>, placer: &Placer<'_>) {
         let existing = match &placement.metrics {
             Some(_) => self.individual_batch,
             None => self.by_score.get(&score_bucket(choice.score)).copied(),
@@ -524,17 +535,17 @@ impl<'a, 'b> Batches<'a, 'b> {
                 Some(_) => None,
                 None => {
                     let mut metric = run.metric(placer);
-                    metric.score_meta_data = vec![run.explain(placer, choice.row, &[])];
+                    metric.score_meta_data = vec![run.score_breakdown(placer, choice.row, &[])];
                     Some(Arc::new(metric))
                 }
             };
-            self.batch_list.push(PlacementBatch {
+            self.batches.push(PlacementBatch {
                 task_group: self.name.clone(),
                 resources: self.ask.template.clone(),
                 metrics,
                 ..PlacementBatch::default()
             });
-            self.batch_list.len() - 1
+            self.batches.len() - 1
         });
         match &placement.metrics {
             Some(_) => self.individual_batch = Some(position),
@@ -542,7 +553,7 @@ impl<'a, 'b> Batches<'a, 'b> {
                 self.by_score.insert(score_bucket(choice.score), position);
             }
         }
-        if let Some(batch) = self.batch_list.get_mut(position) {
+        if let Some(batch) = self.batches.get_mut(position) {
             batch.placements.push(placement);
         }
     }

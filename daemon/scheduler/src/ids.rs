@@ -10,7 +10,7 @@ use nomadd_model::{AllocationId, EvaluationId};
 pub struct Random {
     state: [u64; 4],
     /// The number of allocation IDs generated so far.
-    allocations: u32,
+    allocation_count: u32,
     /// The two-byte prefix that clustered IDs share, and the starting value of the next two bytes.
     cluster_prefix: [u16; 2],
 }
@@ -31,7 +31,7 @@ impl Random {
             mixed = mix(mixed ^ *word);
             *word = mixed;
         }
-        let mut random = Self { state, allocations: 0, cluster_prefix: [0; 2] };
+        let mut random = Self { state, allocation_count: 0, cluster_prefix: [0; 2] };
         for _ in 0..4 {
             random.next_u64();
         }
@@ -70,10 +70,10 @@ impl Random {
     /// Generates an allocation ID. The IDs of a large evaluation share a prefix, so that inserting them touches few
     /// tree nodes on every server. Their eight-digit short forms are unique within the evaluation, and collide with
     /// others no more often than random IDs do.
-    pub fn allocation(&mut self) -> AllocationId {
+    pub fn allocation_id(&mut self) -> AllocationId {
         let mut id = self.id();
-        let number = self.allocations;
-        self.allocations = number.wrapping_add(1);
+        let number = self.allocation_count;
+        self.allocation_count = number.wrapping_add(1);
         if let Some(number) = number.checked_sub(UNCLUSTERED_IDS) {
             if number.is_multiple_of(1 << 16) {
                 self.cluster_prefix = [self.next_u64() as u16, self.next_u64() as u16];
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn ids_of_one_evaluation_are_clustered_with_distinct_short_forms() {
         let mut random = Random::new(1, EvaluationId([1; 16]));
-        let ids: Vec<AllocationId> = (0..UNCLUSTERED_IDS + 60_000).map(|_| random.allocation()).collect();
+        let ids: Vec<AllocationId> = (0..UNCLUSTERED_IDS + 60_000).map(|_| random.allocation_id()).collect();
         let (unclustered, clustered) = ids.split_at(UNCLUSTERED_IDS as usize);
         let prefixes = |ids: &[AllocationId], bytes: usize| -> BTreeSet<Vec<u8>> {
             ids.iter().map(|id| id.0[..bytes].to_vec()).collect()
@@ -114,6 +114,6 @@ mod tests {
         assert_eq!((prefixes(unclustered, 2).len(), prefixes(clustered, 2).len()), (unclustered.len(), 1));
         assert_eq!(prefixes(&ids, 4).len(), ids.len());
         let mut other = Random::new(2, EvaluationId([1; 16]));
-        assert!((0..100).all(|_| !ids.contains(&other.allocation())));
+        assert!((0..100).all(|_| !ids.contains(&other.allocation_id())));
     }
 }

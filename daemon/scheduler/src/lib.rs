@@ -27,8 +27,8 @@ pub mod target;
 pub mod why;
 
 pub use dependencies::dependencies;
-use evaluation::Report;
-pub use evaluation::{is_empty, out_of_attempts, text};
+use evaluation::EvaluationReport;
+pub use evaluation::{is_empty_plan, max_attempts_outcome, text};
 use fleet::Fleet;
 pub use why::{Explanation, why};
 
@@ -55,7 +55,7 @@ pub struct Outcome {
 }
 
 /// The number of attempts that a worker makes on an evaluation whose plans are rejected without progress.
-pub const fn attempts(kind: nomadd_model::JobType) -> u32 {
+pub const fn max_attempts(kind: nomadd_model::JobType) -> u32 {
     match kind {
         nomadd_model::JobType::Service | nomadd_model::JobType::System => 5,
         nomadd_model::JobType::Batch | nomadd_model::JobType::SystemBatch => 2,
@@ -105,7 +105,7 @@ impl Scheduler {
             snapshot_index: state.index(),
             ..Plan::default()
         };
-        let mut report = Report::new(evaluation, plan);
+        let mut report = EvaluationReport::new(evaluation, plan);
         // This includes a stopped job, whose queued counts must drop to zero.
         let groups = job.into_iter().flat_map(|job| &job.task_groups);
         report.queued.extend(groups.map(|group| (group.name.clone(), 0)));

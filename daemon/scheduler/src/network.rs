@@ -11,7 +11,7 @@ use crate::ids::Random;
 
 /// Nomad's default range for dynamic ports.
 const DYNAMIC_RANGE: (i64, i64) = (20_000, 32_000);
-const RANDOM_TRIES: usize = 20;
+const RANDOM_ATTEMPTS: usize = 20;
 
 /// The ports of one node.
 #[derive(Debug, Clone, Default)]
@@ -19,7 +19,7 @@ pub struct PortTable {
     addresses: Vec<Address>,
     /// The address that an allocation's network reports.
     first_host_address: String,
-    dynamic: (i64, i64),
+    dynamic_range: (i64, i64),
     reserved: Vec<(i64, i64)>,
 }
 
@@ -95,7 +95,7 @@ impl PortTable {
             first_host_address,
             // The search may visit every port in the range, so an unbounded, fully reserved range would hang every
             // scheduler.
-            dynamic: if low > 0 && high >= low && high <= MAX_PORT { (low, high) } else { DYNAMIC_RANGE },
+            dynamic_range: if low > 0 && high >= low && high <= MAX_PORT { (low, high) } else { DYNAMIC_RANGE },
             reserved: parse_ranges(&node.reserved_resources.networks.reserved_host_ports),
         }
     }
@@ -114,11 +114,11 @@ impl PortTable {
         };
         for PortMapping { host_ip, label, value, .. } in &resources.shared.ports {
             let requested = requested_ports().find(|port| *port.label == **label);
-            self.take(host_ip, *value, requested.map_or("", |port| &port.host_network));
+            self.mark_used(host_ip, *value, requested.map_or("", |port| &port.host_network));
         }
         for network in resources.tasks.values().flat_map(|task| &task.networks) {
             for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-                self.take(&network.ip, port.value, &port.host_network);
+                self.mark_used(&network.ip, port.value, &port.host_network);
             }
         }
     }
@@ -126,10 +126,10 @@ impl PortTable {
     /// Marks a port as used. If the node no longer has the address (for example after a DHCP change), the port is used
     /// on all addresses, because the task probably listens on all of them and its traffic is forwarded there. If the
     /// address belonged to a named host network, such as a VPN that is down, the port is used on that network only.
-    fn take(&mut self, ip: &str, port: i64, host_network: &str) {
-        let is_gone = !self.addresses.iter().any(|address| &*address.ip == ip);
+    fn mark_used(&mut self, ip: &str, port: i64, host_network: &str) {
+        let is_unknown_address = !self.addresses.iter().any(|address| &*address.ip == ip);
         let is_default = matches!(host_network, "" | "default");
-        let is_affected = |address: &Address| match is_gone {
+        let is_affected = |address: &Address| match is_unknown_address {
             true => is_default || address.alias == host_network,
             false => &*address.ip == ip,
         };
@@ -229,10 +229,10 @@ impl PortTable {
     }
 
     fn find_dynamic(&self, port: &Port, random: &mut Random) -> Result<(usize, i64), PortError> {
-        let (low, high) = self.dynamic;
+        let (low, high) = self.dynamic_range;
         for address_index in self.addresses_of(port)? {
             let Some(address) = self.addresses.get(address_index) else { continue };
-            for _ in 0..RANDOM_TRIES {
+            for _ in 0..RANDOM_ATTEMPTS {
                 let value = low + random.below((high - low).max(1) as u64) as i64;
                 if self.is_free(address, value) {
                     return Ok((address_index, value));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_static_port_fits_once_on_a_node_whatever_addresses_it_has() {
+    fn static_port_is_assigned_once_per_node_regardless_of_its_addresses() {
         let mut table = PortTable::new(&node(&[("10.0.0.1", "default"), ("::1", "default")]));
         let ask = static_port("http", 8080, "");
         let (_, first) = table.assign(&ask, &mut random()).unwrap();
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_a_vpn_that_is_away_is_free_on_other_networks() {
+    fn port_on_a_changed_host_network_stays_free_on_other_networks() {
         let [private, vpn] = [("10.0.0.1", "default"), ("10.8.0.1", "vpn")];
         let ask = static_port("http", 8080, "vpn");
         let (network, ports) = PortTable::new(&node(&[private, vpn])).assign(&ask, &mut random()).unwrap();
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn dynamic_ports_fill_the_whole_range_and_then_fail_without_a_trace() {
+    fn dynamic_ports_use_the_whole_range_and_then_fail() {
         let mut node = node(&[("10.0.0.1", "default")]);
         node.node_resources.min_dynamic_port = 20_000;
         node.node_resources.max_dynamic_port = 20_003;
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_for_a_dynamic_port_ends_whatever_range_a_node_claims() {
+    fn dynamic_port_search_terminates_for_an_unbounded_range() {
         let mut node = node(&[("10.0.0.1", "default")]);
         node.node_resources.min_dynamic_port = 1;
         node.node_resources.max_dynamic_port = i64::MAX;

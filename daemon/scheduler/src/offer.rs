@@ -18,20 +18,20 @@ use crate::rank::binpack::Amount;
 
 /// The ports, cores and devices that are in use on a node.
 #[derive(Debug, Clone, Default)]
-pub struct Ledger {
+pub struct ResourceTable {
     ports: PortTable,
     cores: BTreeSet<u16>,
     devices: DeviceTable,
 }
 
-impl Ledger {
+impl ResourceTable {
     /// Builds the table from the resources that allocations hold on the node.
     pub fn new<'a>(node: &Node, allocated: impl Iterator<Item = &'a AllocatedResources>) -> Self {
-        let mut ledger = Self { ports: PortTable::new(node), cores: BTreeSet::new(), devices: DeviceTable::default() };
+        let mut table = Self { ports: PortTable::new(node), cores: BTreeSet::new(), devices: DeviceTable::default() };
         for resources in allocated {
-            ledger.add(resources);
+            table.add(resources);
         }
-        ledger
+        table
     }
 
     fn add(&mut self, resources: &AllocatedResources) {
@@ -50,7 +50,7 @@ impl Ledger {
         let mut trial = self.clone();
         let mut resources = (*ask.template).clone();
         if let Some(network) = ask.network {
-            let network = on_node(network, node);
+            let network = resolve_host_networks(network, node);
             let (network, ports) = trial.ports.assign(&network, random).map_err(|error| format!("network: {error}"))?;
             resources.shared.networks.push(network);
             resources.shared.ports = ports;
@@ -81,8 +81,8 @@ impl Ledger {
             free.truncate(ask.cores);
             let mut free = free.into_iter();
             for task in ask.group.tasks.iter().filter(|task| task.resources.cores > 0) {
-                let wanted = usize::try_from(task.resources.cores).unwrap_or_default();
-                let cores: Vec<u16> = free.by_ref().take(wanted).collect();
+                let requested = usize::try_from(task.resources.cores).unwrap_or_default();
+                let cores: Vec<u16> = free.by_ref().take(requested).collect();
                 if let Some(task_resources) = resources.tasks.get_mut(&task.name) {
                     task_resources.cpu.cpu_shares = core_shares(node, cores.len());
                     task_resources.cpu.reserved_cores = cores;
@@ -96,7 +96,7 @@ impl Ledger {
 }
 
 /// Resolves the host networks of a network's ports on a node.
-fn on_node<'a>(network: &'a NetworkResource, node: &Node) -> Cow<'a, NetworkResource> {
+fn resolve_host_networks<'a>(network: &'a NetworkResource, node: &Node) -> Cow<'a, NetworkResource> {
     let mut network = Cow::Borrowed(network);
     if network.reserved_ports.iter().chain(&network.dynamic_ports).any(|port| port.host_network.starts_with("${")) {
         let NetworkResource { reserved_ports, dynamic_ports, .. } = network.to_mut();

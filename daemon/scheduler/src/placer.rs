@@ -1,6 +1,6 @@
 //! The placer: selects a node for each allocation of a group, and tracks the resources that the plan uses and frees.
 //!
-//! One `Placer` serves an evaluation. It borrows the fleet and restores it when dropped. One `Run` serves a group: it
+//! One `Placer` serves an evaluation. It borrows the fleet and restores it when dropped. One `PlacementRun` serves a group: it
 //! holds the ranked feasible nodes, the allocation counts, and the reason that each other node is excluded.
 
 use std::collections::{BTreeMap, HashMap};
@@ -10,18 +10,18 @@ use nomadd_model::{AllocatedResources, Allocation, AllocationId, AllocationMetri
 use nomadd_state::{Footprint, State};
 
 use crate::ask::Ask;
-use crate::feasible::volumes::Planned;
+use crate::feasible::volumes::PlannedVolumes;
 use crate::feasible::{self, ReadyNodes};
 use crate::fleet::Fleet;
 use crate::ids::Random;
-use crate::offer::Ledger;
+use crate::offer::ResourceTable;
 use crate::rank::binpack::{Algorithm, Amount};
 
 mod metric;
 mod row_status;
 mod run;
 
-pub use run::Run;
+pub use run::PlacementRun;
 
 /// Tracks the resources that one evaluation uses and frees.
 pub struct Placer<'a> {
@@ -36,13 +36,13 @@ pub struct Placer<'a> {
     job: &'a Job,
     algorithm: Algorithm,
     /// The rows of the job's allocations that count for anti-affinity, spreads and `distinct_*`, by group.
-    live: BTreeMap<Text, BTreeMap<AllocationId, u32>>,
+    live_rows: BTreeMap<Text, BTreeMap<AllocationId, u32>>,
     /// The rows of this plan's placements, which later groups must count.
-    placed: Vec<u32>,
-    ledgers: HashMap<u32, Ledger>,
-    planned: HashMap<u32, Vec<Arc<AllocatedResources>>>,
+    placed_rows: Vec<u32>,
+    resource_tables: HashMap<u32, ResourceTable>,
+    planned_resources: HashMap<u32, Vec<Arc<AllocatedResources>>>,
     /// The stops of this plan, and the volumes of its placements.
-    changes: Planned,
+    changes: PlannedVolumes,
     preempted: HashMap<(Text, Text, Text), i64>,
 }
 
@@ -65,9 +65,9 @@ pub struct Choice {
 
 /// The parameters of one placement.
 #[derive(Debug, Clone, Default)]
-pub struct Request {
+pub struct PlacementRequest {
     /// Rows on which earlier attempts failed.
-    pub penalties: Vec<u32>,
+    pub penalized_rows: Vec<u32>,
     /// The row to try first (a sticky disk).
     pub preferred: Option<u32>,
     /// The number in its name.
@@ -85,10 +85,10 @@ impl<'a> Placer<'a> {
         let configuration = state.scheduler_configuration();
         let pool = feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool| &**pool));
         let name = pool.map_or_else(|| configuration.scheduler_algorithm.clone(), |name| name.to_string());
-        let mut live: BTreeMap<Text, BTreeMap<AllocationId, u32>> = BTreeMap::new();
+        let mut live_rows: BTreeMap<Text, BTreeMap<AllocationId, u32>> = BTreeMap::new();
         for allocation in state.allocations_by_job(&job.namespace, &job.id) {
             if let Some(row) = fleet.find(allocation.node_id).filter(|_| is_live(allocation)) {
-                live.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
+                live_rows.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
             }
         }
         Self {
@@ -98,11 +98,11 @@ impl<'a> Placer<'a> {
             random,
             job,
             algorithm: if name == "spread" { Algorithm::Spread } else { Algorithm::Binpack },
-            live,
-            placed: Vec::new(),
-            ledgers: HashMap::new(),
-            planned: HashMap::new(),
-            changes: Planned::default(),
+            live_rows,
+            placed_rows: Vec::new(),
+            resource_tables: HashMap::new(),
+            planned_resources: HashMap::new(),
+            changes: PlannedVolumes::default(),
             preempted: HashMap::new(),
         }
     }
@@ -117,51 +117,51 @@ impl<'a> Placer<'a> {
         if !self.changes.stopped.insert(allocation.id) {
             return;
         }
-        if let Some(group) = self.live.get_mut(&allocation.task_group) {
+        if let Some(group) = self.live_rows.get_mut(&allocation.task_group) {
             group.remove(&allocation.id);
         }
-        self.charge(allocation, false);
+        self.adjust_usage(allocation, false);
     }
 
     /// Reverts a stop.
-    pub fn unstop(&mut self, allocation: &Allocation) {
+    pub fn undo_stop(&mut self, allocation: &Allocation) {
         if !self.changes.stopped.remove(&allocation.id) {
             return;
         }
         if let Some(row) =
             self.fleet.find(allocation.node_id).filter(|_| is_live(allocation) && self.is_of_job(allocation))
         {
-            self.live.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
+            self.live_rows.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
         }
-        self.charge(allocation, true);
+        self.adjust_usage(allocation, true);
     }
 
     fn live_row(&self, allocation: &Allocation) -> Option<u32> {
-        self.live.get(&allocation.task_group)?.get(&allocation.id).copied()
+        self.live_rows.get(&allocation.task_group)?.get(&allocation.id).copied()
     }
 
     fn is_of_job(&self, allocation: &Allocation) -> bool {
         allocation.job_id == self.job.id && allocation.namespace == self.job.namespace
     }
 
-    fn charge(&mut self, allocation: &Allocation, add: bool) {
+    fn adjust_usage(&mut self, allocation: &Allocation, add: bool) {
         let Some(row) = self.fleet.find(allocation.node_id) else { return };
         if !self.state.holds_resources(allocation) {
             return;
         }
-        let amount = Amount::of(&Footprint::of(&allocation.allocated_resources));
+        let amount = Amount::from_footprint(&Footprint::from_resources(&allocation.allocated_resources));
         let (amount, count) = if add { (amount, 1) } else { (Amount::default().minus(amount), -1) };
-        self.fleet.charge(row, amount, count);
-        self.ledgers.remove(&row);
+        self.fleet.add_usage(row, amount, count);
+        self.resource_tables.remove(&row);
     }
 
     /// The number of allocations of this allocation's group that the plan already preempts.
-    pub fn preempted_of(&self, allocation: &Allocation) -> i64 {
+    pub fn preempted_count(&self, allocation: &Allocation) -> i64 {
         self.preempted.get(&group_key(allocation)).copied().unwrap_or(0)
     }
 
     /// Counts a preempted allocation.
-    pub fn note_preempted(&mut self, allocation: &Allocation) {
+    pub fn record_preempted(&mut self, allocation: &Allocation) {
         *self.preempted.entry(group_key(allocation)).or_default() += 1;
     }
 
@@ -171,39 +171,39 @@ impl<'a> Placer<'a> {
     }
 
     /// The resource table of a row's node.
-    pub fn ledger(&mut self, row: u32) -> Option<&mut Ledger> {
+    pub fn resource_table(&mut self, row: u32) -> Option<&mut ResourceTable> {
         let node = self.fleet.node(row)?.clone();
-        let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned);
-        Some(self.ledgers.entry(row).or_insert_with(|| {
+        let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned_resources);
+        Some(self.resource_tables.entry(row).or_insert_with(|| {
             let allocated = state
                 .allocations_by_node(node.id)
                 .filter(|allocation| state.holds_resources(allocation) && !stopped.contains(&allocation.id))
                 .map(|allocation| &*allocation.allocated_resources);
             let planned = planned.get(&row).into_iter().flatten().map(|resources| &**resources);
-            Ledger::new(&node, allocated.chain(planned))
+            ResourceTable::new(&node, allocated.chain(planned))
         }))
     }
 
     /// Ports, cores and devices for one allocation on a row.
     pub fn offer(&mut self, ask: &Ask<'_>, row: u32) -> Result<Option<Arc<AllocatedResources>>, String> {
-        if !ask.is_individual() {
+        if !ask.needs_assignment() {
             return Ok(None);
         }
         let Some(node) = self.fleet.node(row).cloned() else { return Ok(None) };
         let mut random = self.random.clone();
-        let offer = self.ledger(row).map(|ledger| ledger.offer(ask, &node, &mut random));
+        let offer = self.resource_table(row).map(|table| table.offer(ask, &node, &mut random));
         self.random = random;
         let resources = offer.unwrap_or_else(|| Err("missing network".to_owned()))?;
-        self.planned.entry(row).or_default().push(resources.clone());
+        self.planned_resources.entry(row).or_default().push(resources.clone());
         Ok(Some(resources))
     }
 
     /// Reverts an offer.
-    pub fn withdraw(&mut self, row: u32, resources: &Arc<AllocatedResources>) {
-        if let Some(planned) = self.planned.get_mut(&row) {
+    pub fn withdraw_offer(&mut self, row: u32, resources: &Arc<AllocatedResources>) {
+        if let Some(planned) = self.planned_resources.get_mut(&row) {
             planned.retain(|other| !Arc::ptr_eq(other, resources));
         }
-        self.ledgers.remove(&row);
+        self.resource_tables.remove(&row);
     }
 }
 
@@ -213,7 +213,7 @@ fn group_key(allocation: &Allocation) -> (Text, Text, Text) {
 
 impl Drop for Placer<'_> {
     fn drop(&mut self) {
-        self.fleet.restore();
+        self.fleet.revert();
     }
 }
 

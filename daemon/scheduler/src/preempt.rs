@@ -9,11 +9,11 @@ use nomadd_model::{Allocation, JobType, SchedulerConfiguration};
 use nomadd_state::{Footprint, State};
 
 use crate::offer::amount_on;
-use crate::placer::{Choice, Placer, Request, Run};
+use crate::placer::{Choice, PlacementRequest, PlacementRun, Placer};
 use crate::rank::binpack::{self, Amount};
 
 /// The minimum priority difference between the job and a victim.
-const PRIORITY_DISTANCE: i64 = 10;
+const MIN_PRIORITY_DELTA: i64 = 10;
 /// The maximum number of nodes whose victims are compared, because a fleet may have thousands.
 const MAX_NODES_COMPARED: usize = 256;
 /// The penalty for each victim beyond its group's `max_parallel`.
@@ -41,7 +41,7 @@ struct Victim {
 }
 
 /// Places an allocation on the node where preemption costs least.
-pub fn place(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request) -> Option<Choice> {
+pub fn place(run: &mut PlacementRun<'_, '_>, placer: &mut Placer<'_>, request: &PlacementRequest) -> Option<Choice> {
     let state = placer.state;
     if !is_enabled(state.scheduler_configuration(), run.ask.job.kind) {
         return None;
@@ -58,26 +58,31 @@ pub fn place(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request) 
         }
     }
     options.sort_by(|left, right| right.0.partial_cmp(&left.0).unwrap_or(Ordering::Equal).then(left.1.cmp(&right.1)));
-    options.into_iter().find_map(|(_, row, victims)| take(run, placer, request, row, victims))
+    options.into_iter().find_map(|(_, row, victims)| evict_and_place(run, placer, request, row, victims))
 }
 
 /// Preempts on one specific node, for system jobs.
-pub fn place_on(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request, row: u32) -> Option<Choice> {
+pub fn place_on(
+    run: &mut PlacementRun<'_, '_>,
+    placer: &mut Placer<'_>,
+    request: &PlacementRequest,
+    row: u32,
+) -> Option<Choice> {
     if !is_enabled(placer.state.scheduler_configuration(), run.ask.job.kind) {
         return None;
     }
     let (_, victims) = victims_on(run, placer, row)?;
-    take(run, placer, request, row, victims)
+    evict_and_place(run, placer, request, row, victims)
 }
 
 /// Whether preemption could free enough CPU, memory and disk on a node.
-pub fn frees_enough_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> bool {
+pub fn frees_enough_on(run: &PlacementRun<'_, '_>, placer: &Placer<'_>, row: u32) -> bool {
     is_enabled(placer.state.scheduler_configuration(), run.ask.job.kind)
         && victims_on(run, placer, row).is_some_and(|(_, victims)| !victims.is_empty())
 }
 
 /// The victims that free enough CPU, memory and disk on a node, and the node's score without them.
-fn victims_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, Vec<Victim>)> {
+fn victims_on(run: &PlacementRun<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, Vec<Victim>)> {
     let (node_row, node) = placer.fleet.row(row).zip(placer.fleet.node(row))?;
     if node_row.allocations == 0 {
         return None;
@@ -85,36 +90,36 @@ fn victims_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, 
     let amount = amount_on(run.ask, node);
     let candidates = candidates(placer, run, row);
     let free = node_row.capacity.minus(node_row.used);
-    let preempted = |victim: &Victim| placer.preempted_of(&victim.allocation);
-    let victims = choose(amount, free, candidates, &preempted)?;
+    let preempted = |victim: &Victim| placer.preempted_count(&victim.allocation);
+    let victims = choose_victims(amount, free, candidates, &preempted)?;
     let freed = victims.iter().fold(Amount::default(), |sum, victim| sum.plus(victim.amount));
     let used = node_row.used.minus(freed).plus(amount);
-    let fill = binpack::fill(placer.algorithm(), used, node_row.capacity);
+    let binpack_score = binpack::fit_score(placer.algorithm(), used, node_row.capacity);
     let score = match victims.is_empty() {
-        true => fill,
-        false => (fill + binpack::preemption(victims.iter().map(|victim| victim.priority))) / 2.0,
+        true => binpack_score,
+        false => (binpack_score + binpack::preemption(victims.iter().map(|victim| victim.priority))) / 2.0,
     };
     Some((score, victims))
 }
 
 /// Places on a node by evicting its victims. Ports, cores and devices may require further victims.
-fn take(
-    run: &mut Run<'_, '_>,
+fn evict_and_place(
+    run: &mut PlacementRun<'_, '_>,
     placer: &mut Placer<'_>,
-    request: &Request,
+    request: &PlacementRequest,
     row: u32,
     mut victims: Vec<Victim>,
 ) -> Option<Choice> {
     for victim in &victims {
         run.stop(placer, &victim.allocation);
     }
-    run.update(placer, row);
+    run.rescore(placer, row);
     let mut choice = run.place_on(placer, row, request);
-    if choice.is_none() && run.ask.is_individual() {
+    if choice.is_none() && run.ask.needs_assignment() {
         for victim in candidates(placer, run, row).into_iter().filter(holds_exclusive) {
             run.stop(placer, &victim.allocation);
             victims.push(victim);
-            run.update(placer, row);
+            run.rescore(placer, row);
             choice = run.place_on(placer, row, request);
             if let Some(initial_choice) = choice.take() {
                 choice = spare_unneeded(run, placer, request, initial_choice, &mut victims);
@@ -126,12 +131,12 @@ fn take(
         Some(choice) if !victims.is_empty() => {
             choice.preempted = victims.iter().map(|victim| victim.allocation.id).collect();
             for victim in &victims {
-                placer.note_preempted(&victim.allocation);
+                placer.record_preempted(&victim.allocation);
             }
         }
         _ => {
             for victim in &victims {
-                run.unstop(placer, &victim.allocation);
+                run.undo_stop(placer, &victim.allocation);
             }
             if choice.is_none() {
                 run.recheck(placer, row, request);
@@ -144,27 +149,27 @@ fn take(
 /// Spares the victims whose port, core or device is not needed; the last victim is always needed. Returns the resulting
 /// choice.
 fn spare_unneeded(
-    run: &mut Run<'_, '_>,
+    run: &mut PlacementRun<'_, '_>,
     placer: &mut Placer<'_>,
-    request: &Request,
+    request: &PlacementRequest,
     mut choice: Choice,
     victims: &mut Vec<Victim>,
 ) -> Option<Choice> {
     let row = choice.row;
-    for at in (0..victims.len().saturating_sub(1)).rev() {
+    for index in (0..victims.len().saturating_sub(1)).rev() {
         if let Some(resources) = &choice.resources {
-            placer.withdraw(row, resources);
+            placer.withdraw_offer(row, resources);
         }
-        let allocation = victims[at].allocation.clone();
-        run.unstop(placer, &allocation);
+        let allocation = victims[index].allocation.clone();
+        run.undo_stop(placer, &allocation);
         choice = match run.place_on(placer, row, request) {
-            Some(without) => {
-                victims.remove(at);
-                without
+            Some(choice_without_victim) => {
+                victims.remove(index);
+                choice_without_victim
             }
             None => {
                 run.stop(placer, &allocation);
-                run.update(placer, row);
+                run.rescore(placer, row);
                 run.place_on(placer, row, request)?
             }
         };
@@ -174,12 +179,12 @@ fn spare_unneeded(
 
 /// Whether the victim holds a port, core or device.
 fn holds_exclusive(victim: &Victim) -> bool {
-    let footprint = Footprint::of(&victim.allocation.allocated_resources);
+    let footprint = Footprint::from_resources(&victim.allocation.allocated_resources);
     !(footprint.ports.is_empty() && footprint.cores.is_empty() && footprint.devices.is_empty())
 }
 
 /// The possible victims on a node: other jobs' allocations of sufficiently lower priority, lowest first.
-fn candidates(placer: &Placer<'_>, run: &Run<'_, '_>, row: u32) -> Vec<Victim> {
+fn candidates(placer: &Placer<'_>, run: &PlacementRun<'_, '_>, row: u32) -> Vec<Victim> {
     let (state, job) = (placer.state, run.ask.job);
     let Some(node) = placer.fleet.node(row) else { return Vec::new() };
     let mut victims: Vec<Victim> = state
@@ -191,19 +196,19 @@ fn candidates(placer: &Placer<'_>, run: &Run<'_, '_>, row: u32) -> Vec<Victim> {
                 && (allocation.job_id != job.id || allocation.namespace != job.namespace)
         })
         .filter_map(|allocation| victim(state, allocation))
-        .filter(|victim| victim.priority <= job.priority - PRIORITY_DISTANCE)
+        .filter(|victim| victim.priority <= job.priority - MIN_PRIORITY_DELTA)
         .collect();
     victims.sort_by_key(|victim| (victim.priority, victim.allocation.id));
     victims
 }
 
 fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
-    let job = state.job_of(allocation)?;
+    let job = state.job_for_allocation(allocation)?;
     let group = job.group(&allocation.task_group);
     Some(Victim {
         allocation: allocation.clone(),
         priority: job.priority,
-        amount: Amount::of(&Footprint::of(&allocation.allocated_resources)),
+        amount: Amount::from_footprint(&Footprint::from_resources(&allocation.allocated_resources)),
         max_parallel_evictions: group
             .and_then(|group| group.migrate.as_ref())
             .map_or(0, |migrate| migrate.max_parallel),
@@ -212,33 +217,33 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
 
 /// Chooses victims by priority, and then by how closely they match the shortfall. Returns `None` if they do not free
 /// enough.
-fn choose(
+fn choose_victims(
     ask: Amount,
     mut free: Amount,
     candidates: Vec<Victim>,
     preempted: &dyn Fn(&Victim) -> i64,
 ) -> Option<Vec<Victim>> {
-    let enough = |free: Amount| Amount::default().exceeds(ask, free).is_none();
+    let is_enough = |free: Amount| Amount::default().exceeded_dimension(ask, free).is_none();
     let mut needed = ask;
     let mut chosen: Vec<Victim> = Vec::new();
-    let mut left = candidates;
-    while !enough(free) {
-        let lowest = left.iter().map(|victim| victim.priority).min()?;
+    let mut remaining = candidates;
+    while !is_enough(free) {
+        let lowest = remaining.iter().map(|victim| victim.priority).min()?;
         let cost = |victim: &Victim| {
             let in_same_group = |other: &&Victim| {
                 let (this, other) = (&victim.allocation, &other.allocation);
                 this.job_id == other.job_id && this.namespace == other.namespace && this.task_group == other.task_group
             };
             let count = preempted(victim) + chosen.iter().filter(in_same_group).count() as i64;
-            distance(needed, victim, count)
+            resource_distance(needed, victim, count)
         };
-        let (position, _) = left
+        let (position, _) = remaining
             .iter()
             .enumerate()
             .filter(|(_, victim)| victim.priority == lowest)
             .map(|(position, victim)| (position, cost(victim)))
-            .min_by(|left, right| left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal))?;
-        let victim = left.remove(position);
+            .min_by(|remaining, right| remaining.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal))?;
+        let victim = remaining.remove(position);
         free = free.plus(victim.amount);
         needed = needed.minus(victim.amount);
         chosen.push(victim);
@@ -246,20 +251,24 @@ fn choose(
     // A large victim may make earlier ones unnecessary. Spare those with the highest priority first.
     chosen.sort_by_key(|victim| Reverse(victim.priority));
     chosen.retain(|victim| {
-        let without = free.minus(victim.amount);
-        let needed = !enough(without);
+        let free_without_victim = free.minus(victim.amount);
+        let needed = !is_enough(free_without_victim);
         if !needed {
-            free = without;
+            free = free_without_victim;
         }
         needed
     });
     Some(chosen)
 }
 
-fn distance(ask: Amount, victim: &Victim, preempted: i64) -> f64 {
-    let part = |ask: i64, used: i64| if ask > 0 { (ask - used) as f64 / ask as f64 } else { 0.0 };
+fn resource_distance(ask: Amount, victim: &Victim, preempted: i64) -> f64 {
+    let relative_gap = |ask: i64, used: i64| if ask > 0 { (ask - used) as f64 / ask as f64 } else { 0.0 };
     let amount = victim.amount;
-    let (cpu, memory, disk) = (part(ask.cpu, amount.cpu), part(ask.memory, amount.memory), part(ask.disk, amount.disk));
+    let (cpu, memory, disk) = (
+        relative_gap(ask.cpu, amount.cpu),
+        relative_gap(ask.memory, amount.memory),
+        relative_gap(ask.disk, amount.disk),
+    );
     let penalty = match victim.max_parallel_evictions {
         limit if limit > 0 && preempted >= limit => (preempted + 1 - limit) as f64 * PARALLEL_PENALTY,
         _ => 0.0,
@@ -282,13 +291,13 @@ mod tests {
 
     fn chosen(cpu: i64, free: i64, candidates: Vec<Victim>) -> Option<Vec<String>> {
         let free = Amount { cpu: free, memory: 10_000, disk: 10_000 };
-        let victims = choose(Amount { cpu, memory: 0, disk: 0 }, free, candidates, &|_| 0)?;
+        let victims = choose_victims(Amount { cpu, memory: 0, disk: 0 }, free, candidates, &|_| 0)?;
         Some(victims.iter().map(|victim| victim.allocation.name.to_string()).collect())
     }
 
     #[test]
-    fn the_least_important_go_first_and_no_more_than_needed() {
-        let all = || vec![victim("small", 10, 100, 0), victim("close", 10, 480, 0), victim("big", 20, 5000, 0)];
+    fn evicts_lowest_priority_first_and_no_more_than_needed() {
+        let candidates = || vec![victim("small", 10, 100, 0), victim("close", 10, 480, 0), victim("big", 20, 5000, 0)];
         for (cpu, free, expected) in [
             (500, 20, Some(vec!["close"])),
             (500, 500, Some(vec![])),
@@ -297,7 +306,7 @@ mod tests {
             (9000, 0, None),
         ] {
             let expected = expected.map(|names: Vec<&str>| names.iter().map(|name| (*name).to_owned()).collect());
-            assert_eq!(chosen(cpu, free, all()), expected, "{cpu} with {free} free");
+            assert_eq!(chosen(cpu, free, candidates()), expected, "{cpu} with {free} free");
         }
     }
 }

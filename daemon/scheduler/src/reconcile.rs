@@ -53,7 +53,7 @@ pub struct ReconcileContext<'a> {
     /// The deployment of this version, if there is one.
     pub deployment: Option<&'a Deployment>,
     /// The job's newest deployment, active or not.
-    pub latest: Option<&'a Deployment>,
+    pub latest_deployment: Option<&'a Deployment>,
     /// Nodes by id.
     pub node: &'a dyn Fn(NodeId) -> Option<Arc<Node>>,
     /// Looks up the job version that an allocation runs.
@@ -69,22 +69,25 @@ impl ReconcileContext<'_> {
     }
     /// Whether a group was already deployed in this version. It is never deployed twice.
     pub fn was_deployed(&self, group: &str) -> bool {
-        let is_of_current_version = |deployment: &&Deployment| self.job.is_some_and(|job| deployment.is_of(job));
-        self.latest.filter(is_of_current_version).is_some_and(|deployment| deployment.task_groups.contains_key(group))
+        let is_of_current_version =
+            |deployment: &&Deployment| self.job.is_some_and(|job| deployment.belongs_to_job_version(job));
+        self.latest_deployment
+            .filter(is_of_current_version)
+            .is_some_and(|deployment| deployment.task_groups.contains_key(group))
     }
     /// Whether a failed or lost allocation has a pending follow-up evaluation. One that is already due does not count,
     /// because this evaluation can do its work. Nor does the timeout of a disconnect from which the allocation has
     /// recovered.
-    pub fn is_followed_up(&self, allocation: &Allocation) -> bool {
+    pub fn has_pending_followup(&self, allocation: &Allocation) -> bool {
         (self.followup_of)(allocation).is_some_and(|followup| {
             !followup.status.is_terminal()
                 && followup.id != self.evaluation
                 && followup.triggered_by != Trigger::MaxDisconnectTimeout
-                && followup.wait_until > self.now.plus(reschedule::WINDOW)
+                && followup.wait_until > self.now.plus(reschedule::IMMEDIATE_WINDOW)
         })
     }
     /// Whether this evaluation is the allocation's follow-up.
-    pub fn follows_up(&self, allocation: &Allocation) -> bool {
+    pub fn is_followup_for(&self, allocation: &Allocation) -> bool {
         allocation.followup_eval_id == self.evaluation && !allocation.followup_eval_id.is_none()
     }
     /// The disconnect rules of the job version that an allocation runs, which are the ones that its client applies.
@@ -95,7 +98,7 @@ impl ReconcileContext<'_> {
     }
     /// Whether an allocation runs the desired job version.
     pub fn is_current(&self, allocation: &Allocation) -> bool {
-        self.job.is_some_and(|job| allocation.is_of(job))
+        self.job.is_some_and(|job| allocation.belongs_to_job_version(job))
     }
 }
 
@@ -146,7 +149,7 @@ pub struct FollowUp {
     /// Its id.
     pub id: EvaluationId,
     /// When it is due.
-    pub at: Time,
+    pub due_at: Time,
     /// Its purpose.
     pub kind: FollowUpKind,
 }

@@ -14,13 +14,13 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ask::{Ask, Rule};
-use crate::dependencies::Gatekeeper;
-use crate::evaluation::Report;
+use crate::dependencies::DependencyGate;
+use crate::evaluation::EvaluationReport;
 use crate::feasible;
 use crate::fleet::Fleet;
-use crate::generic::{Updates, by_group, new_deployment};
+use crate::generic::{UpdateClassifier, allocations_by_group, new_deployment};
 use crate::ids::Random;
-use crate::placer::{Choice, Placer, Request, Run};
+use crate::placer::{Choice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::canary::is_canary;
 use crate::reconcile::classify::{self, is_expired, is_healthy, is_terminal, mark_terminal, needs_reconnect};
 use crate::reconcile::deployment::{self, strategy};
@@ -30,19 +30,24 @@ use crate::target::Target;
 use crate::{Context, Outcome};
 
 /// Processes an evaluation of a system or sysbatch job.
-pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>, context: &Context) -> Outcome {
+pub(crate) fn process(
+    state: &State,
+    fleet: &mut Fleet,
+    report: &mut EvaluationReport<'_>,
+    context: &Context,
+) -> Outcome {
     let evaluation = report.evaluation;
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
     let mut deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id).rev();
-    let latest = deployments.next().map(|candidate| &**candidate);
-    let (current, cancelled) = deployment::current(job.as_deref(), latest);
+    let latest_deployment = deployments.next().map(|candidate| &**candidate);
+    let (current, cancelled) = deployment::current(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
     let empty = Job::default();
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
     let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty), random);
     let node = |id: NodeId| state.node(id).cloned();
-    let job_of = |allocation: &Allocation| state.job_of(allocation).cloned();
+    let job_of = |allocation: &Allocation| state.job_for_allocation(allocation).cloned();
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
     let cx = ReconcileContext {
         job: job.as_deref(),
@@ -50,7 +55,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         now: context.now,
         evaluation: evaluation.id,
         deployment: current,
-        latest,
+        latest_deployment,
         node: &node,
         job_of: &job_of,
         followup_of: &followup_of,
@@ -58,14 +63,16 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let blocked_index = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
     let mut rollout = current.cloned();
     let mut complete = true;
-    let gatekeeper = &Gatekeeper::new(state, job.as_deref());
-    for (name, mut allocations) in by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref()) {
+    let gatekeeper = &DependencyGate::new(state, job.as_deref());
+    for (name, mut allocations) in
+        allocations_by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref())
+    {
         report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
-        reconnect::await_nodes(&cx, &mut allocations);
+        reconnect::keep_unknown_until_node_ready(&cx, &mut allocations);
         let group =
             job.as_deref().filter(|job| !job.stop).and_then(|job| job.group(&name)).filter(|group| group.count > 0);
         let mut partitioned = NodePartition { blocked_index, ..NodePartition::default() };
-        let mut updates = Updates::new(state, job.as_deref(), &name);
+        let mut updates = UpdateClassifier::new(state, job.as_deref(), &name);
         for allocation in allocations {
             partitioned.classify_allocation(&cx, &mut placer, &mut updates, group, allocation);
         }
@@ -87,7 +94,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         };
         complete &= system.run(&cx, partitioned, &mut rollout, context);
     }
-    if let Some(rollout) = rollout.as_mut().filter(|rollout| complete && is_done(rollout)) {
+    if let Some(rollout) = rollout.as_mut().filter(|rollout| complete && is_deployment_complete(rollout)) {
         match current {
             Some(_) => report.plan.deployment_updates.push(deployment::success(rollout.id)),
             // No node can run any group, and no later evaluation would record that.
@@ -98,7 +105,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         }
     }
     // As for service jobs, every evaluation links to the newest deployment.
-    if let Some((candidate, job)) = latest.zip(job.as_deref())
+    if let Some((candidate, job)) = latest_deployment.zip(job.as_deref())
         && candidate.job_create_index == job.create_index
     {
         report.deployment_id = candidate.id;
@@ -114,7 +121,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
 }
 
 /// Whether a deployment is running and all its allocations are healthy.
-fn is_done(rollout: &Deployment) -> bool {
+fn is_deployment_complete(rollout: &Deployment) -> bool {
     rollout.status == DeploymentStatus::Running
         && rollout.task_groups.keys().all(|name| deployment::is_healthy(rollout, name))
 }
@@ -125,7 +132,7 @@ struct NodePartition {
     /// The index at which the evaluation was blocked on capacity, if it was.
     blocked_index: Option<u64>,
     /// The allocations that stay, by node.
-    kept: BTreeMap<NodeId, Arc<Allocation>>,
+    retained: BTreeMap<NodeId, Arc<Allocation>>,
     /// The terminal allocation on each node that a new one succeeds.
     predecessors: BTreeMap<NodeId, Arc<Allocation>>,
     /// The allocations on each node that are stopping but not yet terminal.
@@ -135,7 +142,7 @@ struct NodePartition {
     stops: Vec<(Arc<Allocation>, &'static str, Option<ClientStatus>)>,
     unknown: Vec<(Arc<Allocation>, Time)>,
     reconnected: Vec<Arc<Allocation>>,
-    had_version: bool,
+    has_current_version: bool,
     desired: DesiredUpdates,
 }
 
@@ -144,11 +151,11 @@ impl NodePartition {
         &mut self,
         cx: &ReconcileContext<'_>,
         placer: &mut Placer<'_>,
-        updates: &mut Updates<'_>,
+        updates: &mut UpdateClassifier<'_>,
         group: Option<&TaskGroup>,
         allocation: Arc<Allocation>,
     ) {
-        self.had_version |= cx.is_current(&allocation);
+        self.has_current_version |= cx.is_current(&allocation);
         let node = (cx.node)(allocation.node_id);
         let node_is_down = node.as_ref().is_none_or(|node| node.status == NodeStatus::Down);
         if is_terminal(&allocation) {
@@ -190,11 +197,11 @@ impl NodePartition {
         match if ready.is_some() { updates.decide(placer, &allocation) } else { Update::Ignore } {
             Update::Ignore => {
                 self.desired.ignore += 1;
-                self.kept.insert(allocation.node_id, allocation);
+                self.retained.insert(allocation.node_id, allocation);
             }
             Update::InPlace => {
                 self.desired.in_place_update += 1;
-                self.kept.insert(allocation.node_id, allocation.clone());
+                self.retained.insert(allocation.node_id, allocation.clone());
                 self.in_place.push(allocation);
             }
             Update::Destructive => self.destructive.push(allocation),
@@ -206,7 +213,7 @@ impl NodePartition {
     fn classify_terminal(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
         let stopped = allocation.desired_status.is_terminal();
         let failed = !stopped && allocation.client_status == ClientStatus::Failed;
-        let ran = classify::is_done(&allocation) || failed;
+        let ran = classify::has_completed(&allocation) || failed;
         // Its failure frees capacity, which unblocks the evaluation that waits for other nodes. Without this check,
         // that evaluation would restart it here in a loop.
         let failed_while_blocked = failed
@@ -214,7 +221,7 @@ impl NodePartition {
             && self.blocked_index.is_some_and(|index| allocation.create_index > index);
         if (cx.batch && ran || failed_while_blocked) && cx.is_current(&allocation) {
             self.desired.ignore += 1;
-            self.kept.insert(allocation.node_id, allocation);
+            self.retained.insert(allocation.node_id, allocation);
         } else if !stopped && allocation.next_allocation.is_none()
             || cx.job.is_some_and(|job| classify::awaits_successor(job, &allocation))
         {
@@ -243,28 +250,29 @@ impl NodePartition {
             // never returns.
             ClientStatus::Running | ClientStatus::Pending => {
                 self.desired.disconnect += 1;
-                self.kept.insert(allocation.node_id, allocation.clone());
+                self.retained.insert(allocation.node_id, allocation.clone());
                 self.unknown.push((allocation, cx.now.plus(lost_after)));
             }
             _ => {
                 self.desired.ignore += 1;
-                self.kept.insert(allocation.node_id, allocation);
+                self.retained.insert(allocation.node_id, allocation);
             }
         }
     }
 
     /// Adds the changes that need no placement to the plan.
-    fn add_to_plan(&mut self, report: &mut Report<'_>, placer: &mut Placer<'_>, ids: &mut Random) {
+    fn add_to_plan(&mut self, report: &mut EvaluationReport<'_>, placer: &mut Placer<'_>, ids: &mut Random) {
         self.desired.stop += self.stops.len() as u64;
         for (allocation, description, client_status) in self.stops.drain(..) {
             placer.stop(&allocation);
             report.plan.stops.push(AllocationStop { client_status, ..stop(&allocation, description) });
         }
-        for (allocation, at) in self.unknown.drain(..) {
-            let known = report.follow_ups.iter().find(|follow_ups| follow_ups.at == at).map(|follow_ups| follow_ups.id);
-            let id = known.unwrap_or_else(|| {
+        for (allocation, due_at) in self.unknown.drain(..) {
+            let existing =
+                report.follow_ups.iter().find(|follow_up| follow_up.due_at == due_at).map(|follow_up| follow_up.id);
+            let id = existing.unwrap_or_else(|| {
                 let id = EvaluationId(ids.id());
-                report.follow_ups.push(FollowUp { id, at, kind: FollowUpKind::Disconnect });
+                report.follow_ups.push(FollowUp { id, due_at, kind: FollowUpKind::Disconnect });
                 id
             });
             report.plan.stops.push(AllocationStop {
@@ -296,32 +304,34 @@ fn stop(allocation: &Allocation, description: &str) -> AllocationStop {
 /// Whether an allocation should stop because the new version excludes its node: either the old version would still fit
 /// there, or an operator excluded the node with a new constraint or a change to its metadata.
 fn is_excluded(ask: &Ask<'_>, state: &State, allocation: &Allocation) -> bool {
-    let Some((job, node)) = state.job_of(allocation).zip(state.node(allocation.node_id)) else { return true };
+    let Some((job, node)) = state.job_for_allocation(allocation).zip(state.node(allocation.node_id)) else {
+        return true;
+    };
     let Some(group) = job.group(&allocation.task_group) else { return true };
     // A client that has yet to be upgraded keeps the old version until then.
-    if !feasible::missing_features(ask, node).is_empty() && ask.rules().all(|rule| rule.holds(node)) {
+    if !feasible::missing_features(ask, node).is_empty() && ask.rules().all(|rule| rule.matches(node)) {
         return false;
     }
     let old = Ask::new(job, group, state);
-    let is_new = |rule: &Rule| !old.rules().any(|known| known.text == rule.text);
+    let is_new = |rule: &Rule| !old.rules().any(|old_rule| old_rule.text == rule.text);
     // Attributes are fingerprinted by the agent, not set by an operator.
     let is_set_by_operator = |target: &Target| {
         matches!(target, Target::Meta(_) | Target::NodeClass | Target::NodePool | Target::Datacenter | Target::NodeName)
     };
     let excludes = |rule: &Rule| is_new(rule) || is_set_by_operator(&rule.left) || is_set_by_operator(&rule.right);
-    feasible::verdict(&old, node).is_ok() || ask.rules().any(|rule| !rule.holds(node) && excludes(rule))
+    feasible::check_all(&old, node).is_ok() || ask.rules().any(|rule| !rule.matches(node) && excludes(rule))
 }
 
 /// Places one group on all nodes.
 struct SystemGroup<'a, 'b, 'c> {
-    report: &'b mut Report<'c>,
+    report: &'b mut EvaluationReport<'c>,
     placer: &'b mut Placer<'a>,
     ask: &'b Ask<'a>,
     ids: &'b mut Random,
     deployment: Option<DeploymentId>,
     /// By node, the stopping allocations that still hold the capacity that a new one needs.
     stopping: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
-    gatekeeper: &'b Gatekeeper,
+    gatekeeper: &'b DependencyGate,
 }
 
 impl SystemGroup<'_, '_, '_> {
@@ -334,10 +344,11 @@ impl SystemGroup<'_, '_, '_> {
         context: &Context,
     ) -> bool {
         let group = self.ask.group;
-        let mut run = Run::new(self.placer, self.ask);
-        let (mut update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut partitioned.destructive)
-            .into_iter()
-            .partition(|allocation| self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_suitable(row)));
+        let mut run = PlacementRun::new(self.placer, self.ask);
+        let (mut to_update, misplaced): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut partitioned.destructive).into_iter().partition(|allocation| {
+                self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_feasible_if_empty(row))
+            });
         // An update on a node that no longer fits just stops the allocation, unless the node itself changed. What it
         // lacks may return soon, such as a VPN's network, or the plugins that an agent reports shortly after it starts.
         let (state, ask) = (self.placer.state, self.ask);
@@ -349,20 +360,22 @@ impl SystemGroup<'_, '_, '_> {
         }
         partitioned.desired.stop += excluded.len() as u64;
         partitioned.desired.ignore += temporarily_unfit.len() as u64;
-        let busy = update.iter().chain(&excluded).chain(&temporarily_unfit);
-        let busy: Vec<NodeId> = busy.map(|allocation| allocation.node_id).collect();
+        let occupied = to_update.iter().chain(&excluded).chain(&temporarily_unfit);
+        let occupied: Vec<NodeId> = occupied.map(|allocation| allocation.node_id).collect();
         let free: Vec<u32> = (0..self.placer.fleet.len() as u32)
             .filter(|row| {
                 let node = self.placer.fleet.node(*row);
                 run.is_in_scope(*row)
-                    && node.is_some_and(|node| !partitioned.kept.contains_key(&node.id) && !busy.contains(&node.id))
+                    && node.is_some_and(|node| {
+                        !partitioned.retained.contains_key(&node.id) && !occupied.contains(&node.id)
+                    })
             })
             .collect();
         let mut to_place: Vec<u32> = free.iter().copied().filter(|row| run.is_feasible(*row)).collect();
-        self.deploy(cx, &partitioned, update.len(), rollout, context);
-        let in_deployment = |found: &&Arc<Allocation>| Some(found.deployment_id) == self.deployment;
+        self.add_to_deployment(cx, &partitioned, to_update.len(), rollout, context);
+        let in_deployment = |existing: &&Arc<Allocation>| Some(existing.deployment_id) == self.deployment;
         let not_yet_healthy =
-            partitioned.kept.values().filter(in_deployment).filter(|found| !is_healthy(found)).count();
+            partitioned.retained.values().filter(in_deployment).filter(|existing| !is_healthy(existing)).count();
         let updated_in_place = partitioned.in_place.len();
         for allocation in partitioned.in_place.drain(..) {
             let deployment_id = self.deployment.unwrap_or_default();
@@ -374,14 +387,17 @@ impl SystemGroup<'_, '_, '_> {
         }
         // A failed or paused deployment blocks replacements, but nodes without an allocation still get one.
         let is_blocked = deployment::blocks_progress(cx);
-        let canaries = self.missing_canaries(&partitioned, update.len(), rollout.as_mut());
-        let mut update_budget =
-            if is_blocked { 0 } else { canaries.unwrap_or_else(|| self.update_budget(cx, &partitioned, update.len())) };
+        let canaries = self.missing_canaries(&partitioned, to_update.len(), rollout.as_mut());
+        let mut update_budget = if is_blocked {
+            0
+        } else {
+            canaries.unwrap_or_else(|| self.update_budget(cx, &partitioned, to_update.len()))
+        };
         let mut withheld = 0;
-        if !self.gatekeeper.is_open(&group.name) {
+        if !self.gatekeeper.allows_placement(&group.name) {
             partitioned.desired.place += to_place.len() as u64;
-            partitioned.desired.ignore += update.len() as u64;
-            withheld = std::mem::take(&mut update).len() + std::mem::take(&mut to_place).len();
+            partitioned.desired.ignore += to_update.len() as u64;
+            withheld = std::mem::take(&mut to_update).len() + std::mem::take(&mut to_place).len();
         }
 
         let mut batch = PlacementBatch {
@@ -392,7 +408,7 @@ impl SystemGroup<'_, '_, '_> {
         // A node that lacks something counts as exhausted, so the deployment does not wait for it and time out. It does
         // wait, indefinitely, for a group that is on no node at all, because that group's health is still unknown.
         let (mut exhausted, mut waiting) = (temporarily_unfit.len() as i64, 0);
-        for allocation in &update {
+        for allocation in &to_update {
             if update_budget == 0 {
                 match self.fits_replacement(&mut run, allocation) {
                     true if is_blocked || self.deployment.is_some() => waiting += 1,
@@ -414,7 +430,7 @@ impl SystemGroup<'_, '_, '_> {
                 }
                 None => {
                     exhausted += 1;
-                    run.unstop(self.placer, allocation);
+                    run.undo_stop(self.placer, allocation);
                 }
             }
         }
@@ -434,7 +450,7 @@ impl SystemGroup<'_, '_, '_> {
             // An allocation that was healthy and is gone stays counted as healthy.
             group_state.desired_total = group_state.healthy_allocs + (not_yet_healthy + changed) as i64;
         }
-        let nothing_runs = batch.placements.is_empty() && partitioned.kept.is_empty() && withheld == 0;
+        let nothing_runs = batch.placements.is_empty() && partitioned.retained.is_empty() && withheld == 0;
         self.report.queued.insert(group.name.clone(), exhausted);
         self.gatekeeper.record_blocked(self.report, &group.name, withheld);
         if exhausted > 0 || nothing_runs && !free.is_empty() {
@@ -457,24 +473,29 @@ impl SystemGroup<'_, '_, '_> {
     }
 
     /// Whether an allocation's node would fit the new version once the allocation is stopped.
-    fn fits_replacement(&mut self, run: &mut Run<'_, '_>, allocation: &Allocation) -> bool {
+    fn fits_replacement(&mut self, run: &mut PlacementRun<'_, '_>, allocation: &Allocation) -> bool {
         let Some(row) = self.placer.fleet.find(allocation.node_id) else { return false };
         run.stop(self.placer, allocation);
-        let choice = run.place_on(self.placer, row, &Request::default());
+        let choice = run.place_on(self.placer, row, &PlacementRequest::default());
         if let Some(resources) = choice.as_ref().and_then(|choice| choice.resources.as_ref()) {
-            self.placer.withdraw(row, resources);
+            self.placer.withdraw_offer(row, resources);
         }
-        let has_room = choice.is_some() || crate::preempt::frees_enough_on(run, self.placer, row);
-        run.unstop(self.placer, allocation);
-        has_room
+        let fits = choice.is_some() || crate::preempt::frees_enough_on(run, self.placer, row);
+        run.undo_stop(self.placer, allocation);
+        fits
     }
 
-    fn place(&mut self, run: &mut Run<'_, '_>, row: u32, previous: Option<&Arc<Allocation>>) -> Option<Placement> {
-        let request = Request::default();
+    fn place(
+        &mut self,
+        run: &mut PlacementRun<'_, '_>,
+        row: u32,
+        previous: Option<&Arc<Allocation>>,
+    ) -> Option<Placement> {
+        let request = PlacementRequest::default();
         let choice =
             run.place_on(self.placer, row, &request).or_else(|| self.place_on_full_node(run, row, &request))?;
-        run.take(self.placer, &choice);
-        let id = self.ids.allocation();
+        run.commit(self.placer, &choice);
+        let id = self.ids.allocation_id();
         self.report.preempt(&self.ask.group.name, id, &choice.preempted);
         Some(Placement {
             id,
@@ -489,14 +510,19 @@ impl SystemGroup<'_, '_, '_> {
 
     /// Places on a full node. First uses the capacity of the job's own stopping allocations, which the client waits
     /// for, and preempts others only if that is not enough.
-    fn place_on_full_node(&mut self, run: &mut Run<'_, '_>, row: u32, request: &Request) -> Option<Choice> {
+    fn place_on_full_node(
+        &mut self,
+        run: &mut PlacementRun<'_, '_>,
+        row: u32,
+        request: &PlacementRequest,
+    ) -> Option<Choice> {
         let placer = &mut *self.placer;
         let stopping = self.stopping.remove(&placer.fleet.node(row)?.id).unwrap_or_default();
         stopping.iter().for_each(|allocation| run.stop(placer, allocation));
         let choice = run.place_on(placer, row, request);
         let choice = choice.or_else(|| crate::preempt::place_on(run, placer, request, row));
         if choice.is_none() && !stopping.is_empty() {
-            stopping.iter().for_each(|allocation| run.unstop(placer, allocation));
+            stopping.iter().for_each(|allocation| run.undo_stop(placer, allocation));
             run.recheck(placer, row, request);
         }
         choice
@@ -515,7 +541,7 @@ impl SystemGroup<'_, '_, '_> {
             .get_mut(&self.ask.group.name)
             .filter(|group_state| group_state.desired_canaries > 0 && !group_state.promoted)?;
         let placed = partitioned
-            .kept
+            .retained
             .values()
             .filter(|allocation| allocation.deployment_id == rollout.id && is_canary(allocation))
             .count();
@@ -532,7 +558,7 @@ impl SystemGroup<'_, '_, '_> {
         let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
         let Some(current) = cx.deployment else { return parallel };
         let mut update_budget = parallel;
-        for allocation in partitioned.kept.values().filter(|allocation| allocation.deployment_id == current.id) {
+        for allocation in partitioned.retained.values().filter(|allocation| allocation.deployment_id == current.id) {
             match allocation.deployment_status.as_ref().and_then(|status| status.healthy) {
                 Some(false) => return 0,
                 Some(true) => {}
@@ -543,7 +569,7 @@ impl SystemGroup<'_, '_, '_> {
     }
 
     /// Adds the group to a deployment, if this version needs one.
-    fn deploy(
+    fn add_to_deployment(
         &mut self,
         cx: &ReconcileContext<'_>,
         partitioned: &NodePartition,
@@ -554,7 +580,9 @@ impl SystemGroup<'_, '_, '_> {
         let job = self.ask.job;
         let name = &self.ask.group.name;
         let Some(update) = strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
-        if !cx.was_deployed(name) && (!partitioned.had_version || updates > 0 || !partitioned.in_place.is_empty()) {
+        if !cx.was_deployed(name)
+            && (!partitioned.has_current_version || updates > 0 || !partitioned.in_place.is_empty())
+        {
             let rollout = rollout.get_or_insert_with(|| {
                 new_deployment(DeploymentId(self.ids.id()), job, self.report.evaluation.priority, context)
             });

@@ -24,7 +24,7 @@ pub enum Target {
     /// `${meta.KEY}`
     Meta(String),
     /// Any other `${}` reference, which never resolves.
-    Nothing,
+    Unresolvable,
 }
 
 impl Target {
@@ -41,7 +41,7 @@ impl Target {
             _ => match (inner.strip_prefix("attr."), inner.strip_prefix("meta.")) {
                 (Some(key), _) => Self::Attribute(key.to_owned()),
                 (_, Some(key)) => Self::Meta(key.to_owned()),
-                _ => Self::Nothing,
+                _ => Self::Unresolvable,
             },
         }
     }
@@ -75,25 +75,25 @@ impl Target {
             Self::NodePool => Some(&node.node_pool),
             Self::Attribute(key) => node.attributes.get(key.as_str()).map(|value| value.as_str()),
             Self::Meta(key) => node.meta.get(key.as_str()).map(|value| value.as_str()),
-            Self::Nothing => None,
+            Self::Unresolvable => None,
         }
     }
 
     /// Suggests the node attribute or metadata key that this target probably misspells, in the form that a job uses. A
     /// different digit is not a typo: `rack1` is not `rack2`.
     pub fn suggest_name(&self, node: &Node) -> Option<String> {
-        let (kind, misspelled, known) = match self {
+        let (kind, misspelled, existing) = match self {
             Self::Attribute(key) => ("attr", key, &node.attributes),
             Self::Meta(key) => ("meta", key, &node.meta),
             _ => return None,
         };
         let digits = |name: &str| name.bytes().filter(u8::is_ascii_digit).collect::<Vec<_>>();
-        let wanted_digits = digits(misspelled);
-        let candidates = known.keys().map(|name| name.as_str()).filter(|name| digits(name) == wanted_digits);
+        let expected_digits = digits(misspelled);
+        let candidates = existing.keys().map(|name| name.as_str()).filter(|name| digits(name) == expected_digits);
         let name = nomadd_text::nearest(misspelled, candidates)?;
         // A short last segment is a different word, not a typo: `cpu.id` does not mean `cpu.os`.
-        let [written, known] = [misspelled.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
-        (written.len() > 4 || written == known || nomadd_text::nearest(written, [known]).is_some())
+        let [input, existing] = [misspelled.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
+        (input.len() > 4 || input == existing || nomadd_text::nearest(input, [existing]).is_some())
             .then(|| format!("${{{kind}.{name}}}"))
     }
 }
@@ -107,13 +107,13 @@ pub fn escapes_class(text: &str) -> bool {
 pub fn datacenter_matches(pattern: &str, datacenter: &str) -> bool {
     let Some((head, rest)) = pattern.split_once('*') else { return pattern == datacenter };
     let Some(mut remaining) = datacenter.strip_prefix(head) else { return false };
-    let mut pieces = rest.split('*').peekable();
-    while let Some(piece) = pieces.next() {
-        if pieces.peek().is_none() {
-            return remaining.ends_with(piece);
+    let mut segments = rest.split('*').peekable();
+    while let Some(segment) = segments.next() {
+        if segments.peek().is_none() {
+            return remaining.ends_with(segment);
         }
-        match remaining.find(piece) {
-            Some(position) => remaining = remaining.get(position + piece.len()..).unwrap_or_default(),
+        match remaining.find(segment) {
+            Some(position) => remaining = remaining.get(position + segment.len()..).unwrap_or_default(),
             None => return false,
         }
     }
@@ -129,7 +129,7 @@ mod tests {
         let mut node = Node::default();
         node.attributes.extend(["kernel.name", "cpu.os"].map(|key| (key.into(), "x".into())));
         node.meta.extend(["rack1", "storage"].map(|key| (key.into(), "x".into())));
-        for (written, expected) in [
+        for (input, expected) in [
             ("${attr.kernel.nmae}", Some("${attr.kernel.name}")),
             ("${attr.kernal.name}", Some("${attr.kernel.name}")),
             ("${meta.Storage}", Some("${meta.storage}")),
@@ -138,7 +138,7 @@ mod tests {
             ("${meta.rack2}", None),
             ("kernel.name", None),
         ] {
-            assert_eq!(Target::parse(written).suggest_name(&node).as_deref(), expected, "{written}");
+            assert_eq!(Target::parse(input).suggest_name(&node).as_deref(), expected, "{input}");
         }
     }
 

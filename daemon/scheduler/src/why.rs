@@ -14,11 +14,11 @@ use nomadd_state::{Gates, State};
 use crate::ask::Ask;
 use crate::feasible;
 use crate::fleet::Fleet;
-use crate::generic::by_group;
+use crate::generic::allocations_by_group;
 use crate::ids::Random;
-use crate::offer::Ledger;
+use crate::offer::ResourceTable;
 use crate::reconcile::canary::is_canary;
-use crate::reconcile::classify::{has_successor, is_done, is_terminal};
+use crate::reconcile::classify::{has_completed, has_successor, is_terminal};
 use crate::reconcile::{deployment, reschedule};
 
 mod capacity;
@@ -51,7 +51,7 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
         explanations.push(Explanation {
             summary: format!("job {:?} is stopped", job.id),
             reasons: vec!["the job was stopped, so none of its allocations run".to_owned()],
-            suggestions: vec![format!("start it again with {}", command("job start", &job.namespace, &job.id))],
+            suggestions: vec![format!("start it again with {}", format_command("job start", &job.namespace, &job.id))],
             ..Explanation::default()
         });
         return explanations;
@@ -63,7 +63,8 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
     explanations.extend(explain_evaluations(state, job));
     let gates = state.gates(job);
     let fleet = Fleet::new(state);
-    let by_group: BTreeMap<_, _> = by_group(state, &job.namespace, &job.id, Some(job)).into_iter().collect();
+    let by_group: BTreeMap<_, _> =
+        allocations_by_group(state, &job.namespace, &job.id, Some(job)).into_iter().collect();
     let evaluations = state.evaluations_by_job(&job.namespace, &job.id);
     let blocked = evaluations.filter(|evaluation| evaluation.status == EvaluationStatus::Blocked);
     let blocked: BTreeSet<&Text> = blocked.flat_map(|evaluation| evaluation.failed_tg_allocs.keys()).collect();
@@ -96,7 +97,7 @@ fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
             "" => Vec::new(),
             description => vec![format!("evaluation {}: {description}", newest.id.short())],
         },
-        suggestions: vec![format!("{suggestion} ({})", command("job eval", &job.namespace, &job.id))],
+        suggestions: vec![format!("{suggestion} ({})", format_command("job eval", &job.namespace, &job.id))],
         ..Explanation::default()
     })
 }
@@ -128,7 +129,7 @@ fn explain_group(
         .collect();
     // The canaries of a service job are in addition to its count.
     let is_extra_canary = |allocation: &Allocation| !job.kind.is_system() && is_canary(allocation);
-    let done = |allocation: &Allocation| job.kind.is_batch() && is_done(allocation);
+    let done = |allocation: &Allocation| job.kind.is_batch() && has_completed(allocation);
     let counted = allocations
         .iter()
         .filter(|allocation| !is_terminal(allocation) && !is_extra_canary(allocation) || done(allocation))
@@ -146,7 +147,7 @@ fn explain_group(
             .iter()
             .zip(state.nodes())
             .filter(|(row, node)| {
-                row.ready && feasible::is_in_scope(job, node) && feasible::verdict(&ask, node).is_ok()
+                row.ready && feasible::is_in_scope(job, node) && feasible::check_all(&ask, node).is_ok()
             })
             .count(),
         false => usize::try_from(group.count).unwrap_or(0),
@@ -159,11 +160,11 @@ fn explain_group(
     let awaits_upgrade = |node: &Arc<Node>| {
         obstacles::check_scope(job, node).is_ok()
             && !feasible::missing_features(&ask, node).is_empty()
-            && ask.rules().all(|rule| rule.holds(node))
+            && ask.rules().all(|rule| rule.matches(node))
     };
     let lacks_nodes =
         job.kind.is_system() && group.count > 0 && (desired == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
-    let gate = gates.of(&group.name);
+    let gate = gates.state_for_group(&group.name);
     if gate != DependencyState::Met && missing + outdated > 0 {
         dependencies::explain(state, job, group, gates, &mut explanation);
     } else if missing > failed || is_blocked || lacks_nodes {
@@ -180,12 +181,15 @@ fn explain_group(
     }
     explain_allocations(state, job, &allocations, &mut explanation);
     if let Some(latest) = state.latest_deployment(&job.namespace, &job.id) {
-        let current = latest.is_of(job);
+        let current = latest.belongs_to_job_version(job);
         if current && matches!(latest.status, DeploymentStatus::Paused | DeploymentStatus::Failed) {
             explanation.reasons.push(format!("deployment {}: {}", latest.id.short(), latest.status_description));
             explanation.suggestions.push(match latest.status {
                 DeploymentStatus::Paused => {
-                    format!("resume it with {}", command("deployment resume", &job.namespace, &latest.id.short()))
+                    format!(
+                        "resume it with {}",
+                        format_command("deployment resume", &job.namespace, &latest.id.short())
+                    )
                 }
                 _ => "fix the job and run it again, or revert to the previous version".to_owned(),
             });
@@ -226,7 +230,7 @@ fn is_failed_and_unreplaced(allocation: &Allocation) -> bool {
 }
 
 /// Formats a command, with its namespace flag, so that it can be copied.
-fn command(name: &str, namespace: &str, arguments: &str) -> String {
+fn format_command(name: &str, namespace: &str, arguments: &str) -> String {
     match namespace {
         "" | "default" => format!("`nomadctl {name} {arguments}`"),
         namespace => format!("`nomadctl {name} -namespace {namespace} {arguments}`"),
@@ -247,7 +251,7 @@ fn explain_deployment(cluster: &State, rollout: &Deployment, group: &TaskGroup, 
             .reasons
             .push(format!("the update waits for a promotion; {healthy} of {desired} canaries are healthy"));
         if healthy >= desired {
-            let promote = command("deployment promote", &rollout.namespace, &rollout.id.short());
+            let promote = format_command("deployment promote", &rollout.namespace, &rollout.id.short());
             explanation.suggestions.push(format!("promote them with {promote}"));
         }
     }
@@ -287,18 +291,18 @@ fn explain_missing(
     }
     let total = nodes.len();
     let mut counts: BTreeMap<String, (usize, String)> = BTreeMap::new();
-    let mut note = |reason: String, help: String| {
+    let mut record = |reason: String, help: String| {
         counts.entry(reason).or_insert((0, help)).0 += 1;
     };
     let (mut feasible_nodes, mut excluded) = (Vec::new(), Vec::new());
-    let unplaced = volumes::Unplaced::new(state, ask);
+    let unplaced = volumes::UnplacedVolumes::new(state, ask);
     let mut general = BTreeSet::new();
     for node in nodes {
         if let Err((reason, help)) = obstacles::check_scope(job, node) {
-            note(reason, help);
+            record(reason, help);
             continue;
         }
-        let mut node_obstacles = obstacles::all(ask, node);
+        let mut node_obstacles = obstacles::collect(ask, node);
         let volume_findings = if served.contains(&node.id) { Vec::new() } else { unplaced.findings(state, ask, node) };
         let is_excluded = !node_obstacles.is_empty() || !volume_findings.is_empty();
         for finding in volume_findings {
@@ -312,7 +316,7 @@ fn explain_missing(
         } else if !served.contains(&node.id) {
             feasible_nodes.push(node);
         }
-        node_obstacles.into_iter().for_each(|(reason, help)| note(reason, help));
+        node_obstacles.into_iter().for_each(|(reason, help)| record(reason, help));
     }
     for (reason, help) in general {
         explanation.reasons.push(reason);
@@ -356,7 +360,7 @@ fn explain_unplaced_with_capacity(
         let is_port_taken = |node: &Node| {
             let usage = state.node_usage(node.id);
             let number = u16::try_from(port.value).unwrap_or(0);
-            usage.is_some_and(|usage| usage.addresses().any(|address| usage.port_holders(address, number) > 0))
+            usage.is_some_and(|usage| usage.addresses().any(|address| usage.port_use_count(address, number) > 0))
         };
         free.retain(|node| !is_port_taken(node));
         let count = nodes.iter().filter(|node| is_port_taken(node)).count();
@@ -392,7 +396,9 @@ fn explain_unplaced_with_capacity(
         return;
     }
     explanation.reasons.push(format!("{count} nodes have capacity now, but the job has not been re-evaluated yet"));
-    explanation.suggestions.push(format!("{} re-evaluates it now", command("job eval", &job.namespace, &job.id)));
+    explanation
+        .suggestions
+        .push(format!("{} re-evaluates it now", format_command("job eval", &job.namespace, &job.id)));
 }
 
 /// The reasons that port, core or device assignment fails on these nodes, or `None` if it succeeds on one.
@@ -400,7 +406,7 @@ fn offer_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTree
     let mut random = Random::new(0, EvaluationId::NONE);
     let mut offer_error = |node: &Node| {
         let allocated = state.allocations_by_node(node.id).filter(|allocation| state.holds_resources(allocation));
-        Ledger::new(node, allocated.map(|allocation| &*allocation.allocated_resources))
+        ResourceTable::new(node, allocated.map(|allocation| &*allocation.allocated_resources))
             .offer(ask, node, &mut random)
             .err()
     };
@@ -433,19 +439,22 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
     match allocation.client_status {
         ClientStatus::Failed => {
             for (name, task) in allocation.task_states.iter().filter(|(_, task)| task.failed) {
-                findings.push((format!(" failed: task {name}: {}", last_cause(task)), logs(allocation, name, task)));
+                findings.push((
+                    format!(" failed: task {name}: {}", last_cause(task)),
+                    logs_suggestion(allocation, name, task),
+                ));
             }
             if findings.is_empty() {
                 findings.push((format!(" failed: {}", allocation.client_description), None));
             }
-            let policy = reschedule::policy(state.job_of(allocation).map(|job| &**job), allocation);
-            let is_final = deployment::has_failed_with(current_deployment(state, job), allocation);
-            match reschedule::due(policy, allocation, reschedule::failed_at(allocation)) {
+            let policy = reschedule::policy(state.job_for_allocation(allocation).map(|job| &**job), allocation);
+            let is_final = deployment::failed_with_deployment(current_deployment(state, job), allocation);
+            match reschedule::next_reschedule_time(policy, allocation, reschedule::failed_at(allocation)) {
                 _ if is_final && !job.kind.is_system() => {
                     let text = " stays failed: its deployment has failed; submit a changed version";
                     findings.push((text.to_owned(), None));
                 }
-                Some(at) => findings.push((format!(" will be rescheduled at {at}"), None)),
+                Some(due_at) => findings.push((format!(" will be rescheduled at {due_at}"), None)),
                 None if !job.kind.is_system() => {
                     findings.push((" stays failed: its reschedule policy allows no further attempt".to_owned(), None));
                 }
@@ -472,7 +481,7 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
                     findings.push(wait);
                     continue;
                 }
-                let help = logs(allocation, name, task);
+                let help = logs_suggestion(allocation, name, task);
                 let text = if help.is_some() { "is restarting" } else { "has not started" };
                 findings.push((format!(": task {name} {text}: {}", last_cause(task)), help));
             }
@@ -490,12 +499,12 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
 }
 
 /// The command that shows a task's logs, unless it never started.
-fn logs(allocation: &Allocation, name: &str, task: &nomadd_model::TaskState) -> Option<String> {
+fn logs_suggestion(allocation: &Allocation, name: &str, task: &nomadd_model::TaskState) -> Option<String> {
     if task.started_at.unix_nanos() == 0 {
         return None;
     }
     let arguments = format!("-stdout -stderr {} {name}", allocation.id.short());
-    Some(format!("check its logs: {}", command("alloc logs", &allocation.namespace, &arguments)))
+    Some(format!("check its logs: {}", format_command("alloc logs", &allocation.namespace, &arguments)))
 }
 
 /// The message of the last task event that states a cause rather than a consequence.

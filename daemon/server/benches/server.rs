@@ -67,11 +67,11 @@ async fn run(jobs: usize, count: usize, nodes: usize) -> (f64, usize) {
     for registration in registrations {
         registration.await.unwrap();
     }
-    let wanted = jobs * count;
+    let expected = jobs * count;
     let watcher = server.watch([WatchKey::Table(Table::Allocations)]);
     loop {
         let placed = server.state().allocation_count();
-        if placed >= wanted {
+        if placed >= expected {
             let seconds = started.elapsed().as_secs_f64();
             let stats = server.queue_stats();
             eprintln!("placed {placed} in {seconds:.3} s; index {}; {stats:?}", server.state().index());
@@ -80,7 +80,7 @@ async fn run(jobs: usize, count: usize, nodes: usize) -> (f64, usize) {
             return (seconds, placed);
         }
         if tokio::time::timeout(std::time::Duration::from_secs(60), watcher.changed()).await.is_err() {
-            eprintln!("stuck at {placed} of {wanted}: {:?}", server.queue_stats());
+            eprintln!("stuck at {placed} of {expected}: {:?}", server.queue_stats());
             for evaluation in server.state().evaluations().take(5) {
                 eprintln!("{} {} {}", evaluation.triggered_by, evaluation.status, evaluation.status_description);
             }
@@ -102,8 +102,8 @@ fn job(number: usize, count: usize) -> spec::Job {
 }
 
 /// Registers nodes with slightly more capacity than the load needs.
-async fn register_nodes(raft: &Raft, nodes: usize, wanted: usize) {
-    let capacity = (wanted / nodes + 1).max(100) as i64 * 2;
+async fn register_nodes(raft: &Raft, nodes: usize, allocations: usize) {
+    let capacity = (allocations / nodes + 1).max(100) as i64 * 2;
     let commands: Vec<_> = (0..nodes)
         .map(|number| {
             let mut id = [0; 16];

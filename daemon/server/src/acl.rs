@@ -58,14 +58,14 @@ pub fn require_enabled(server: &Server) -> EndpointResult<()> {
 }
 
 /// The authoritative region, unless it is this server's own.
-pub(crate) fn upstream(server: &Server) -> Option<&str> {
+pub(crate) fn upstream_region(server: &Server) -> Option<&str> {
     let config = server.config();
     Some(config.acl.authoritative_region.as_str()).filter(|region| !region.is_empty() && config.region != *region)
 }
 
-fn require_authority(server: &Server) -> EndpointResult<()> {
+fn require_authoritative_region(server: &Server) -> EndpointResult<()> {
     require_enabled(server)?;
-    upstream(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED, region)))
+    upstream_region(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED, region)))
 }
 
 /// Locks out other ACL writes, and returns a state that contains all earlier ones.
@@ -102,9 +102,9 @@ fn hash(fields: &impl Serialize) -> Bytes {
 
 /// The reasons why an object is invalid.
 #[derive(Default)]
-struct Problems(Vec<String>);
+struct ValidationErrors(Vec<String>);
 
-impl Problems {
+impl ValidationErrors {
     fn push(&mut self, message: impl Into<String>) {
         self.0.push(message.into());
     }
@@ -117,8 +117,8 @@ impl Problems {
 
     fn check_name(&mut self, name: &str) {
         if !is_name(name) {
-            let shown: String = name.chars().take(MAX_NAME_BYTES).collect();
-            self.push(format!("invalid name '{shown}': use 1 to {MAX_NAME_BYTES} letters, digits and dashes"));
+            let truncated: String = name.chars().take(MAX_NAME_BYTES).collect();
+            self.push(format!("invalid name '{truncated}': use 1 to {MAX_NAME_BYTES} letters, digits and dashes"));
         }
     }
 

@@ -31,10 +31,10 @@ pub async fn stop(
     let state = server.state();
     let allocation = state.allocation(id).ok_or_else(|| EndpointError::not_found("allocation not found"))?;
     // An allocation of a purged job may still be stopping, and its shutdown delay can be skipped.
-    let allocation_job = state.job_of(allocation);
+    let allocation_job = state.job_for_allocation(allocation);
     let job = state.job(&allocation.namespace, &allocation.job_id).or(allocation_job);
     let job = job.ok_or_else(|| EndpointError::not_found("job not found"))?;
-    let mut eval = evaluation::of_job(job, Trigger::AllocStop, evaluation::id(&server.runtime().seeds));
+    let mut eval = evaluation::for_job(job, Trigger::AllocStop, evaluation::new_id(&server.runtime().seeds));
     if let Some(allocation_job) = allocation_job {
         eval.priority = allocation_job.priority;
     }

@@ -12,7 +12,7 @@ use nomadd_rpc::encode;
 use nomadd_runtime::Seeds;
 use nomadd_state::{Command, JobKey, PlanResults, Response, State};
 
-use crate::batch::Batched;
+use crate::batch::BatchWriter;
 use crate::evaluation;
 
 /// A plan and the follow-up evaluations that it refers to.
@@ -22,20 +22,21 @@ pub(crate) struct Submission {
 }
 
 /// Writes plans.
-pub(crate) struct Plans {
+pub(crate) struct PlanWriter {
     pub(crate) raft: Raft,
     pub(crate) seeds: Seeds,
 }
 
-impl Batched for Plans {
+impl BatchWriter for PlanWriter {
     type Item = Submission;
     type Output = PlanResult;
     type Metadata = usize;
     const MAX_IN_FLIGHT: usize = 4;
     const MAX_WEIGHT: usize = 4096;
 
-    fn weigh(item: &Submission) -> usize {
-        let placements: usize = item.plan.placements.iter().map(|batch| batch.placements.len() * weight(batch)).sum();
+    fn weight(item: &Submission) -> usize {
+        let placements: usize =
+            item.plan.placements.iter().map(|batch| batch.placements.len() * placement_weight_kib(batch)).sum();
         1 + placements + item.plan.stops.len() + item.plan.in_place.len()
     }
 
@@ -84,7 +85,7 @@ impl Batched for Plans {
 
 /// The size that each placement of a batch adds to a log entry, in KiB. Placements of one group have about the same
 /// size.
-fn weight(batch: &PlacementBatch) -> usize {
+fn placement_weight_kib(batch: &PlacementBatch) -> usize {
     let resources = batch.placements.first().and_then(|first| first.resources.as_deref());
     1 + resources.and_then(|resources| encode(resources).ok()).map_or(0, |encoded| encoded.len() >> 10)
 }
@@ -92,12 +93,12 @@ fn weight(batch: &PlacementBatch) -> usize {
 /// Removes the part of a plan that exceeds one log entry, and returns it as the plan for the following entries.
 /// Placements stay with the stops and preemptions that free their capacity.
 pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
-    let (mut remaining_weight, mut overflow) = (Plans::MAX_WEIGHT, Vec::new());
+    let (mut remaining_weight, mut overflow) = (PlanWriter::MAX_WEIGHT, Vec::new());
     for batch in &mut plan.placements {
-        let placement_weight = weight(batch);
+        let placement_weight = placement_weight_kib(batch);
         // Always keep at least one placement, however large, or the plan would make no progress.
         let fitting = (remaining_weight / placement_weight)
-            .max(usize::from(remaining_weight == Plans::MAX_WEIGHT))
+            .max(usize::from(remaining_weight == PlanWriter::MAX_WEIGHT))
             .min(batch.placements.len());
         remaining_weight = remaining_weight.saturating_sub(fitting * placement_weight);
         if fitting < batch.placements.len() {
@@ -138,7 +139,7 @@ pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
 
 fn evaluations_of_victims(state: &State, victims: &BTreeSet<JobKey>, seeds: &Seeds) -> Vec<Evaluation> {
     let jobs = victims.iter().filter_map(|key| state.job(&key.namespace, &key.id));
-    jobs.map(|job| evaluation::of_job(job, Trigger::Preemption, EvaluationId::from_random(seeds.id()))).collect()
+    jobs.map(|job| evaluation::for_job(job, Trigger::Preemption, EvaluationId::from_random(seeds.id()))).collect()
 }
 
 #[cfg(test)]
@@ -149,7 +150,7 @@ mod tests {
 
     #[test]
     fn an_oversized_plan_is_split_and_stops_stay_with_their_placements() {
-        const COUNT: usize = Plans::MAX_WEIGHT + 10;
+        const COUNT: usize = PlanWriter::MAX_WEIGHT + 10;
         let id = |number: usize| AllocationId((number as u128).to_be_bytes());
         let (mut placements, mut stops, mut preemptions) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=COUNT {
@@ -169,7 +170,7 @@ mod tests {
             let placed: usize = plan.placements.iter().map(|batch| batch.placements.len()).sum();
             [placed, plan.preemptions.len(), plan.stops.len()]
         };
-        assert_eq!(counts(&plan), [Plans::MAX_WEIGHT, Plans::MAX_WEIGHT, Plans::MAX_WEIGHT + 1]);
+        assert_eq!(counts(&plan), [PlanWriter::MAX_WEIGHT, PlanWriter::MAX_WEIGHT, PlanWriter::MAX_WEIGHT + 1]);
         assert_eq!((counts(&rest), &*rest.job_id), ([10, 10, 9], "web"));
         assert_eq!(split(&mut plan), None, "the remainder fits in one entry");
     }

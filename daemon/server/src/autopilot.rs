@@ -113,7 +113,7 @@ pub enum Action {
     /// Adds a server as a non-voter.
     Add(ServerId, Server),
     /// Updates a server's address.
-    Move(ServerId, Server),
+    UpdateAddress(ServerId, Server),
     /// Promotes a server to voter.
     Promote(ServerId),
     /// Removes a server.
@@ -124,13 +124,13 @@ pub enum Action {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthHistory {
     /// The time since which each server has been healthy.
-    pub healthy: BTreeMap<ServerId, Time>,
+    pub healthy_since: BTreeMap<ServerId, Time>,
     /// The time since which gossip has not shown each server as alive.
-    pub missing: BTreeMap<ServerId, Time>,
+    pub missing_since: BTreeMap<ServerId, Time>,
 }
 
 /// Whether a server is alive and keeps up with the leader.
-pub fn healthy(status: &ServerStatus, settings: &Settings) -> bool {
+pub fn is_healthy(status: &ServerStatus, settings: &Settings) -> bool {
     let Some(raft_member) = &status.raft_member else { return false };
     if matches!(status.gossip_status, Some(GossipStatus::Failed | GossipStatus::Left)) {
         return false;
@@ -150,27 +150,27 @@ const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Decides the next actions, with at most one change of voters. All times must come from the monotonic clock, because
 /// the wall clock of a host that has just booted may be stepped.
 pub fn decide(
-    known: &BTreeMap<ServerId, ServerStatus>,
+    status: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
     history: &mut HealthHistory,
     now: Time,
 ) -> Vec<Action> {
-    track_since(&mut history.healthy, known, now, |known| healthy(known, settings));
-    track_since(&mut history.missing, known, now, |known| known.gossip_status != Some(GossipStatus::Alive));
+    track_since(&mut history.healthy_since, status, now, |status| is_healthy(status, settings));
+    track_since(&mut history.missing_since, status, now, |status| status.gossip_status != Some(GossipStatus::Alive));
     let mut actions = Vec::new();
-    for (id, server) in known {
+    for (id, server) in status {
         match (&server.raft_member, server.gossip_status) {
             (None, Some(GossipStatus::Alive)) => actions.push(Action::Add(*id, server.server.clone())),
             (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != server.server => {
                 // A new server contacts the leader at its address in the Raft configuration, so that address is
                 // corrected first.
                 let position = if raft_member.leader { 0 } else { actions.len() };
-                actions.insert(position, Action::Move(*id, server.server.clone()));
+                actions.insert(position, Action::UpdateAddress(*id, server.server.clone()));
             }
             _ => {}
         }
     }
-    match decide_voter_change(known, settings, history, now) {
+    match decide_voter_change(status, settings, history, now) {
         // A leaving server waits only briefly for its removal, so unresponsive new servers must not delay it.
         Some(removal @ Action::Remove(..)) => actions.insert(0, removal),
         promotion => actions.extend(promotion),
@@ -181,35 +181,37 @@ pub fn decide(
 /// Tracks since when a condition has held for each server.
 fn track_since(
     since: &mut BTreeMap<ServerId, Time>,
-    known: &BTreeMap<ServerId, ServerStatus>,
+    status: &BTreeMap<ServerId, ServerStatus>,
     now: Time,
     condition: impl Fn(&ServerStatus) -> bool,
 ) {
-    since.retain(|id, _| known.get(id).is_some_and(&condition));
-    for (id, _) in known.iter().filter(|(_, known)| condition(known)) {
+    since.retain(|id, _| status.get(id).is_some_and(&condition));
+    for (id, _) in status.iter().filter(|(_, status)| condition(status)) {
         since.entry(*id).or_insert(now);
     }
 }
 
 fn decide_voter_change(
-    known: &BTreeMap<ServerId, ServerStatus>,
+    status: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
     history: &HealthHistory,
     now: Time,
 ) -> Option<Action> {
     let members = || {
-        known.iter().filter_map(|(id, known)| known.raft_member.as_ref().map(|raft_member| (*id, known, raft_member)))
+        status
+            .iter()
+            .filter_map(|(id, status)| status.raft_member.as_ref().map(|raft_member| (*id, status, raft_member)))
     };
     let voter_count = members().filter(|(_, _, raft_member)| raft_member.voter).count();
     // A server that announced its leave is removed at once.
     for (id, server, raft_member) in members().filter(|(_, _, raft_member)| !raft_member.leader) {
-        let left = server.gossip_status == Some(GossipStatus::Left);
-        if left && (!raft_member.voter || voter_count > 1) {
+        let has_left = server.gossip_status == Some(GossipStatus::Left);
+        if has_left && (!raft_member.voter || voter_count > 1) {
             return Some(Action::Remove(id, "it left the cluster"));
         }
     }
     let promoted = members().find(|(id, server, raft_member)| {
-        let since = history.healthy.get(id).map(|since| now.since(*since));
+        let since = history.healthy_since.get(id).map(|since| now.since(*since));
         !raft_member.voter
             && server.gossip_status == Some(GossipStatus::Alive)
             && since.is_some_and(|since| since >= settings.server_stabilization_time)
@@ -221,27 +223,27 @@ fn decide_voter_change(
         return None;
     }
     let stabilization_time = settings.server_stabilization_time;
-    let dead = |id: ServerId, server: &ServerStatus, raft_member: &RaftMember| {
+    let is_dead = |id: ServerId, server: &ServerStatus, raft_member: &RaftMember| {
         // Wait before removing a failed server, because it may only be restarting.
         let timeout = match server.gossip_status {
             Some(GossipStatus::Alive | GossipStatus::Left) => return false,
             Some(GossipStatus::Failed) => stabilization_time,
             None => stabilization_time.max(UNKNOWN_SERVER_TIMEOUT),
         };
-        let has_timed_out = history.missing.get(&id).is_some_and(|since| now.since(*since) >= timeout);
+        let has_timed_out = history.missing_since.get(&id).is_some_and(|since| now.since(*since) >= timeout);
         // Keep a server that still replicates from the leader: after a partition, gossip may be the last to notice that
         // it is back.
-        has_timed_out && raft_member.last_contact.is_none_or(|silent| silent >= stabilization_time.to_std())
+        has_timed_out && raft_member.last_contact.is_none_or(|elapsed| elapsed >= stabilization_time.to_std())
     };
     let unhealthy_voters =
-        members().filter(|(_, server, raft_member)| raft_member.voter && !healthy(server, settings)).count();
+        members().filter(|(_, server, raft_member)| raft_member.voter && !is_healthy(server, settings)).count();
     // The remaining voters must be a quorum of the current ones, and at least `min_quorum`.
     let keeps_quorum = |remaining: usize| {
         remaining as u64 >= settings.min_quorum && remaining >= 2 && (voter_count - unhealthy_voters) * 2 > voter_count
     };
     members()
         .find(|(id, server, raft_member)| {
-            dead(*id, server, raft_member)
+            is_dead(*id, server, raft_member)
                 && !raft_member.leader
                 && (!raft_member.voter || keeps_quorum(voter_count - 1))
         })
@@ -267,22 +269,23 @@ mod tests {
             raft_member: Some(raft_member),
         }
     }
-    fn at(seconds: i64) -> Time {
+    fn time_at(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000)
     }
-    fn decide_at(known: &BTreeMap<ServerId, ServerStatus>, history: &mut HealthHistory, seconds: i64) -> Vec<Action> {
-        decide(known, &Settings::default(), history, at(seconds))
+    fn decide_at(servers: &BTreeMap<ServerId, ServerStatus>, history: &mut HealthHistory, seconds: i64) -> Vec<Action> {
+        decide(servers, &Settings::default(), history, time_at(seconds))
     }
     /// Sets a server's gossip status and its last contact.
     fn set_status(
-        known: &mut BTreeMap<ServerId, ServerStatus>,
+        status: &mut BTreeMap<ServerId, ServerStatus>,
         number: u8,
         gossip_status: Option<GossipStatus>,
         last_contact: Option<std::time::Duration>,
     ) {
-        if let Some(known) = known.get_mut(&id(number)) {
-            known.gossip_status = gossip_status;
-            known.raft_member = known.raft_member.take().map(|raft_member| RaftMember { last_contact, ..raft_member });
+        if let Some(status) = status.get_mut(&id(number)) {
+            status.gossip_status = gossip_status;
+            status.raft_member =
+                status.raft_member.take().map(|raft_member| RaftMember { last_contact, ..raft_member });
         }
     }
     const JUST_NOW: Option<std::time::Duration> = Some(std::time::Duration::from_millis(20));
@@ -290,106 +293,109 @@ mod tests {
 
     #[test]
     fn a_new_server_is_added_and_promoted_after_the_stabilization_time() {
-        let mut known = BTreeMap::from([(id(1), raft_peer(1, true))]);
-        known.insert(
+        let mut status = BTreeMap::from([(id(1), raft_peer(1, true))]);
+        status.insert(
             id(2),
             ServerStatus { server: server(2), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
         let mut history = HealthHistory::default();
-        assert_eq!(decide_at(&known, &mut history, 0), [Action::Add(id(2), server(2))]);
-        known.insert(id(2), raft_peer(2, false));
-        assert_eq!(decide_at(&known, &mut history, 1), []);
-        assert_eq!(decide_at(&known, &mut history, 10), []);
-        let mut behind = known.clone();
-        if let Some(raft_member) = behind.get_mut(&id(2)).and_then(|known| known.raft_member.as_mut()) {
+        assert_eq!(decide_at(&status, &mut history, 0), [Action::Add(id(2), server(2))]);
+        status.insert(id(2), raft_peer(2, false));
+        assert_eq!(decide_at(&status, &mut history, 1), []);
+        assert_eq!(decide_at(&status, &mut history, 10), []);
+        let mut lagging = status.clone();
+        if let Some(raft_member) = lagging.get_mut(&id(2)).and_then(|status| status.raft_member.as_mut()) {
             raft_member.lag = 1000;
         }
-        assert_eq!(decide_at(&behind, &mut history, 11), [], "lag restarts the stabilization time");
-        assert_eq!(decide_at(&known, &mut history, 12), []);
-        assert_eq!(decide_at(&known, &mut history, 22), [Action::Promote(id(2))]);
+        assert_eq!(decide_at(&lagging, &mut history, 11), [], "lag restarts the stabilization time");
+        assert_eq!(decide_at(&status, &mut history, 12), []);
+        assert_eq!(decide_at(&status, &mut history, 22), [Action::Promote(id(2))]);
     }
 
     #[test]
-    fn a_dead_server_is_removed_after_a_delay_unless_that_costs_quorum() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+    fn dead_server_is_removed_after_a_delay_unless_quorum_would_be_lost() {
+        let mut servers: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
         let mut history = HealthHistory::default();
-        assert_eq!(decide_at(&known, &mut history, 0), []);
-        set_status(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
-        assert_eq!(decide_at(&known, &mut history, 100), []);
-        assert_eq!(decide_at(&known, &mut history, 109), [], "it may be restarting");
-        set_status(&mut known, 3, Some(GossipStatus::Failed), JUST_NOW);
-        assert_eq!(decide_at(&known, &mut history, 110), [], "gossip marks it failed, but it responds to the leader");
-        set_status(&mut known, 3, Some(GossipStatus::Failed), LONG_AGO);
-        assert!(matches!(decide_at(&known, &mut history, 110)[..], [Action::Remove(gone, _)] if gone == id(3)));
-        let careful = Settings { min_quorum: 3, ..Settings::default() };
-        assert_eq!(decide(&known, &careful, &mut history, at(110)), []);
-        set_status(&mut known, 2, Some(GossipStatus::Failed), JUST_NOW);
-        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are down: nothing is removed");
+        assert_eq!(decide_at(&servers, &mut history, 0), []);
+        set_status(&mut servers, 3, Some(GossipStatus::Failed), LONG_AGO);
+        assert_eq!(decide_at(&servers, &mut history, 100), []);
+        assert_eq!(decide_at(&servers, &mut history, 109), [], "it may be restarting");
+        set_status(&mut servers, 3, Some(GossipStatus::Failed), JUST_NOW);
+        assert_eq!(decide_at(&servers, &mut history, 110), [], "gossip marks it failed, but it responds to the leader");
+        set_status(&mut servers, 3, Some(GossipStatus::Failed), LONG_AGO);
+        assert!(matches!(decide_at(&servers, &mut history, 110)[..], [Action::Remove(removed, _)] if removed == id(3)));
+        let high_min_quorum = Settings { min_quorum: 3, ..Settings::default() };
+        assert_eq!(decide(&servers, &high_min_quorum, &mut history, time_at(110)), []);
+        set_status(&mut servers, 2, Some(GossipStatus::Failed), JUST_NOW);
+        assert_eq!(decide_at(&servers, &mut history, 200), [], "two of three are down: nothing is removed");
     }
 
     #[test]
     fn the_removal_delay_restarts_when_a_dead_server_returns() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        let mut servers: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
         let mut history = HealthHistory::default();
         for (seconds, gossip_status) in
             [(0, GossipStatus::Failed), (9, GossipStatus::Alive), (10, GossipStatus::Failed)]
         {
-            set_status(&mut known, 3, Some(gossip_status), LONG_AGO);
-            assert_eq!(decide_at(&known, &mut history, seconds), [], "{gossip_status:?} at {seconds}");
+            set_status(&mut servers, 3, Some(gossip_status), LONG_AGO);
+            assert_eq!(decide_at(&servers, &mut history, seconds), [], "{gossip_status:?} at {seconds}");
         }
-        assert_eq!(decide_at(&known, &mut history, 19), []);
-        assert!(matches!(decide_at(&known, &mut history, 20)[..], [Action::Remove(gone, _)] if gone == id(3)));
+        assert_eq!(decide_at(&servers, &mut history, 19), []);
+        assert!(matches!(decide_at(&servers, &mut history, 20)[..], [Action::Remove(removed, _)] if removed == id(3)));
     }
 
     #[test]
     fn a_server_unknown_to_gossip_is_removed_after_a_longer_delay() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        let mut servers: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
         let mut history = HealthHistory::default();
-        set_status(&mut known, 3, None, JUST_NOW);
-        assert_eq!(decide_at(&known, &mut history, 0), []);
-        assert_eq!(decide_at(&known, &mut history, 70), [], "gossip does not know it, but it responds to the leader");
-        set_status(&mut known, 3, None, None);
+        set_status(&mut servers, 3, None, JUST_NOW);
+        assert_eq!(decide_at(&servers, &mut history, 0), []);
+        assert_eq!(decide_at(&servers, &mut history, 70), [], "gossip does not know it, but it responds to the leader");
+        set_status(&mut servers, 3, None, None);
         assert_eq!(
-            decide_at(&known, &mut HealthHistory::default(), 70),
+            decide_at(&servers, &mut HealthHistory::default(), 70),
             [],
             "a new leader may not know all members yet"
         );
-        assert!(matches!(decide_at(&known, &mut history, 70)[..], [Action::Remove(gone, _)] if gone == id(3)));
-        set_status(&mut known, 2, None, None);
-        assert_eq!(decide_at(&known, &mut history, 200), [], "two of three are down: nothing is removed");
+        assert!(matches!(decide_at(&servers, &mut history, 70)[..], [Action::Remove(removed, _)] if removed == id(3)));
+        set_status(&mut servers, 2, None, None);
+        assert_eq!(decide_at(&servers, &mut history, 200), [], "two of three are down: nothing is removed");
     }
 
     #[test]
     fn the_leader_updates_its_own_address_before_it_adds_servers() {
-        let mut known = BTreeMap::from([(id(1), raft_peer(1, true))]);
-        known.insert(
+        let mut status = BTreeMap::from([(id(1), raft_peer(1, true))]);
+        status.insert(
             id(0),
             ServerStatus { server: server(0), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
-        if let Some(raft_member) = known.get_mut(&id(1)).and_then(|known| known.raft_member.as_mut()) {
+        if let Some(raft_member) = status.get_mut(&id(1)).and_then(|status| status.raft_member.as_mut()) {
             raft_member.server.address = "127.0.0.1:4647".into();
         }
-        let actions = decide_at(&known, &mut HealthHistory::default(), 0);
-        assert_eq!(actions, [Action::Move(id(1), server(1)), Action::Add(id(0), server(0))]);
+        let actions = decide_at(&status, &mut HealthHistory::default(), 0);
+        assert_eq!(actions, [Action::UpdateAddress(id(1), server(1)), Action::Add(id(0), server(0))]);
     }
 
     #[test]
     fn a_server_that_left_is_removed_first_and_a_changed_address_is_updated() {
-        let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
-        if let Some(known) = known.get_mut(&id(2)) {
-            known.gossip_status = Some(GossipStatus::Left);
+        let mut status: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        if let Some(status) = status.get_mut(&id(2)) {
+            status.gossip_status = Some(GossipStatus::Left);
         }
-        if let Some(known) = known.get_mut(&id(3)) {
-            known.server.address = "10.0.0.9:4647".into();
+        if let Some(status) = status.get_mut(&id(3)) {
+            status.server.address = "10.0.0.9:4647".into();
         }
-        known.insert(
+        status.insert(
             id(4),
             ServerStatus { server: server(4), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
-        let actions = decide_at(&known, &mut HealthHistory::default(), 5);
+        let actions = decide_at(&status, &mut HealthHistory::default(), 5);
         let moved = Server { address: "10.0.0.9:4647".into(), ..server(3) };
-        let expected =
-            [Action::Remove(id(2), "it left the cluster"), Action::Move(id(3), moved), Action::Add(id(4), server(4))];
+        let expected = [
+            Action::Remove(id(2), "it left the cluster"),
+            Action::UpdateAddress(id(3), moved),
+            Action::Add(id(4), server(4)),
+        ];
         assert_eq!(actions, expected);
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::error::{EndpointError, EndpointResult};
 
 /// Turns the items of one kind into batched Raft commands.
-pub(crate) trait Batched: Send + 'static {
+pub(crate) trait BatchWriter: Send + 'static {
     /// One item.
     type Item: Send + 'static;
     /// The result for the sender of one item.
@@ -38,7 +38,7 @@ pub(crate) trait Batched: Send + 'static {
     /// because more items are already queued.
     const LINGER: Duration = Duration::ZERO;
     /// How much an item adds to a batch.
-    fn weigh(item: &Self::Item) -> usize;
+    fn weight(item: &Self::Item) -> usize;
     /// The command that writes a batch.
     fn command(&mut self, items: Vec<Self::Item>) -> (Command, Self::Metadata);
     /// One result per item, in order.
@@ -48,30 +48,30 @@ pub(crate) trait Batched: Send + 'static {
 type Responder<A> = oneshot::Sender<EndpointResult<A>>;
 
 /// The sending end of the queue of items to write.
-pub(crate) struct Batch<B: Batched>(mpsc::Sender<(B::Item, Responder<B::Output>)>);
+pub(crate) struct BatchQueue<B: BatchWriter>(mpsc::Sender<(B::Item, Responder<B::Output>)>);
 
-impl<B: Batched> Clone for Batch<B> {
+impl<B: BatchWriter> Clone for BatchQueue<B> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<B: Batched> Batch<B> {
+impl<B: BatchWriter> BatchQueue<B> {
     /// Returns a queue for `capacity` items, and the loop that writes them.
-    pub(crate) fn new(batched: B, raft: Raft, capacity: usize) -> (Self, impl Future<Output = ()> + Send) {
+    pub(crate) fn new(writer: B, raft: Raft, capacity: usize) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, receiver) = mpsc::channel(capacity);
-        (Self(sender), run(batched, raft, receiver))
+        (Self(sender), run(writer, raft, receiver))
     }
 
     /// Writes an item; returns when it is durable.
     pub(crate) async fn write(&self, item: B::Item) -> EndpointResult<B::Output> {
-        self.send(item).await?.await.unwrap_or_else(|_| Err(stopping()))
+        self.send(item).await?.await.unwrap_or_else(|_| Err(shutdown_error()))
     }
 
     /// Queues an item. The receiver gets the result.
     pub(crate) async fn send(&self, item: B::Item) -> EndpointResult<oneshot::Receiver<EndpointResult<B::Output>>> {
         let (sender, receiver) = oneshot::channel();
-        self.0.send((item, sender)).await.map_err(|_| stopping())?;
+        self.0.send((item, sender)).await.map_err(|_| shutdown_error())?;
         Ok(receiver)
     }
 
@@ -81,22 +81,22 @@ impl<B: Batched> Batch<B> {
     }
 }
 
-fn stopping() -> EndpointError {
+fn shutdown_error() -> EndpointError {
     EndpointError::new(503, "the server is shutting down")
 }
 
-struct PendingWrite<B: Batched> {
+struct PendingWrite<B: BatchWriter> {
     write: Pin<Box<dyn Future<Output = Result<Committed, ProposeError>> + Send>>,
-    waiting: Vec<Responder<B::Output>>,
+    reply_to: Vec<Responder<B::Output>>,
     metadata: B::Metadata,
 }
 
-async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receiver<(B::Item, Responder<B::Output>)>) {
+async fn run<B: BatchWriter>(mut writer: B, raft: Raft, mut receiver: mpsc::Receiver<(B::Item, Responder<B::Output>)>) {
     let mut in_flight: VecDeque<PendingWrite<B>> = VecDeque::new();
-    let mut pause = Duration::ZERO;
+    let mut linger = Duration::ZERO;
     loop {
-        if in_flight.is_empty() && !pause.is_zero() {
-            tokio::time::sleep(std::mem::take(&mut pause)).await;
+        if in_flight.is_empty() && !linger.is_zero() {
+            tokio::time::sleep(std::mem::take(&mut linger)).await;
         }
         let first = if in_flight.len() >= B::MAX_IN_FLIGHT {
             None
@@ -104,7 +104,7 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
             tokio::select! {
                 biased;
                 outcome = &mut oldest.write => {
-                    complete_oldest(&mut batched, &mut in_flight, outcome);
+                    complete_oldest(&mut writer, &mut in_flight, outcome);
                     continue;
                 }
                 item = receiver.recv() => item,
@@ -115,23 +115,23 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
                 None => return,
             }
         };
-        let Some((item, waiting)) = first else {
+        let Some((item, reply_to)) = first else {
             // The in-flight limit is reached or all senders are gone, so wait for the oldest write.
             let Some(oldest) = in_flight.front_mut() else { return };
             let outcome = (&mut oldest.write).await;
-            complete_oldest(&mut batched, &mut in_flight, outcome);
+            complete_oldest(&mut writer, &mut in_flight, outcome);
             continue;
         };
-        let (mut weight, mut items, mut waiters) = (0, Vec::new(), Vec::new());
-        let mut next = Some((item, waiting));
-        while let Some((item, waiting)) = next {
-            match batched.reject_early(&item) {
+        let (mut weight, mut items, mut responders) = (0, Vec::new(), Vec::new());
+        let mut next = Some((item, reply_to));
+        while let Some((item, reply_to)) = next {
+            match writer.reject_early(&item) {
                 // The sender may have been cancelled.
-                Some(output) => drop(waiting.send(Ok(output))),
+                Some(output) => drop(reply_to.send(Ok(output))),
                 None => {
-                    weight += B::weigh(&item);
+                    weight += B::weight(&item);
                     items.push(item);
-                    waiters.push(waiting);
+                    responders.push(reply_to);
                 }
             }
             next = if weight < B::MAX_WEIGHT { receiver.try_recv().ok() } else { None };
@@ -139,14 +139,14 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
         if items.is_empty() {
             continue;
         }
-        pause = if (B::MAX_WEIGHT / 16..B::MAX_WEIGHT).contains(&weight) { B::LINGER } else { Duration::ZERO };
-        let (command, metadata) = batched.command(items);
+        linger = if (B::MAX_WEIGHT / 16..B::MAX_WEIGHT).contains(&weight) { B::LINGER } else { Duration::ZERO };
+        let (command, metadata) = writer.command(items);
         let raft = raft.clone();
         let mut write: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move { raft.propose(command).await });
         // The first poll submits the command to the log, which preserves the order of the writes.
         match poll_once(&mut write).await {
-            None => in_flight.push_back(PendingWrite { write, waiting: waiters, metadata }),
-            Some(outcome) => respond(&mut batched, outcome, waiters, metadata),
+            None => in_flight.push_back(PendingWrite { write, reply_to: responders, metadata }),
+            Some(outcome) => respond(&mut writer, outcome, responders, metadata),
         }
     }
 }
@@ -159,37 +159,37 @@ async fn poll_once<T>(future: &mut Pin<Box<dyn Future<Output = T> + Send>>) -> O
     .await
 }
 
-fn complete_oldest<B: Batched>(
-    batched: &mut B,
+fn complete_oldest<B: BatchWriter>(
+    writer: &mut B,
     in_flight: &mut VecDeque<PendingWrite<B>>,
     outcome: Result<Committed, ProposeError>,
 ) {
     if let Some(oldest) = in_flight.pop_front() {
-        respond(batched, outcome, oldest.waiting, oldest.metadata);
+        respond(writer, outcome, oldest.reply_to, oldest.metadata);
     }
 }
 
-fn respond<B: Batched>(
-    batched: &mut B,
+fn respond<B: BatchWriter>(
+    writer: &mut B,
     outcome: Result<Committed, ProposeError>,
-    waiting: Vec<Responder<B::Output>>,
+    reply_to: Vec<Responder<B::Output>>,
     metadata: B::Metadata,
 ) {
-    let failure = match outcome {
+    let rejection = match outcome {
         Ok(Committed { index, response, .. }) => match response {
             Response::Refused(reason) => EndpointError::from(reason),
             response => {
-                let results = batched.outputs(index, response, metadata);
-                for (output, waiting) in results.into_iter().zip(waiting) {
+                let results = writer.outputs(index, response, metadata);
+                for (output, reply_to) in results.into_iter().zip(reply_to) {
                     // The sender may have been cancelled.
-                    let _ = waiting.send(Ok(output));
+                    let _ = reply_to.send(Ok(output));
                 }
                 return;
             }
         },
         Err(error) => EndpointError::from(error),
     };
-    for waiting in waiting {
-        let _ = waiting.send(Err(failure.clone()));
+    for reply_to in reply_to {
+        let _ = reply_to.send(Err(rejection.clone()));
     }
 }

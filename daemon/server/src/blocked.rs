@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nomadd_model::{Duration, Evaluation, EvaluationId, NodeId, Text, Time, Trigger};
 use nomadd_state::JobKey;
 
-use crate::broker::key_of;
+use crate::broker::job_key;
 
 /// How long a node change is remembered.
 const CHANGE_RETENTION: Duration = Duration::from_secs(15 * 60);
@@ -41,29 +41,29 @@ pub struct Stats {
 
 /// The backoff of a job whose plans conflicted with other plans.
 #[derive(Clone, Copy, Debug)]
-struct Conflict {
+struct ConflictBackoff {
     /// The current delay.
-    wait: Duration,
+    delay: Duration,
     /// The time of the next retry.
-    due: Time,
+    retry_at: Time,
 }
 
 /// The blocked evaluations.
 #[derive(Debug, Default)]
-pub struct Blocked {
-    captured: BTreeMap<EvaluationId, Arc<Evaluation>>,
+pub struct BlockedEvaluations {
+    evaluations: BTreeMap<EvaluationId, Arc<Evaluation>>,
     by_job: BTreeMap<(JobKey, NodeId), EvaluationId>,
     escaped: BTreeSet<EvaluationId>,
-    classes: BTreeMap<Text, (u64, Time)>,
-    nodes: BTreeMap<NodeId, (u64, Time)>,
-    conflicts: BTreeMap<JobKey, Conflict>,
+    class_changes: BTreeMap<Text, (u64, Time)>,
+    node_changes: BTreeMap<NodeId, (u64, Time)>,
+    conflicts: BTreeMap<JobKey, ConflictBackoff>,
     last_pruned: Time,
 }
 
-impl Blocked {
+impl BlockedEvaluations {
     /// Tracks a blocked evaluation, or re-enqueues it at once if it missed a relevant change.
     pub fn block(&mut self, evaluation: Arc<Evaluation>, now: Time) -> Vec<Action> {
-        if self.captured.contains_key(&evaluation.id) {
+        if self.evaluations.contains_key(&evaluation.id) {
             self.remove(evaluation.id);
         }
         if self.missed_a_change(&evaluation) {
@@ -71,8 +71,8 @@ impl Blocked {
         }
         let mut actions = Vec::new();
         // An evaluation of a system job concerns one node; others concern the whole job.
-        let key = (key_of(&evaluation), evaluation.node_id);
-        if let Some(existing) = self.by_job.get(&key).and_then(|id| self.captured.get(id)).cloned() {
+        let key = (job_key(&evaluation), evaluation.node_id);
+        if let Some(existing) = self.by_job.get(&key).and_then(|id| self.evaluations.get(id)).cloned() {
             if seen_index(&existing) > seen_index(&evaluation) {
                 return vec![Action::Cancel(evaluation)];
             }
@@ -83,24 +83,26 @@ impl Blocked {
             self.escaped.insert(evaluation.id);
         }
         if evaluation.triggered_by == Trigger::MaxPlans {
-            let doubled = self.conflicts.get(&key.0).map(|conflict| conflict.wait.0.saturating_mul(2));
-            let wait = Duration(doubled.map_or(MIN_CONFLICT_BACKOFF.0, |twice| twice.min(MAX_CONFLICT_BACKOFF.0)));
-            self.conflicts.insert(key.0.clone(), Conflict { wait, due: now.plus(wait) });
+            let doubled = self.conflicts.get(&key.0).map(|conflict| conflict.delay.0.saturating_mul(2));
+            let delay = Duration(
+                doubled.map_or(MIN_CONFLICT_BACKOFF.0, |doubled_nanos| doubled_nanos.min(MAX_CONFLICT_BACKOFF.0)),
+            );
+            self.conflicts.insert(key.0.clone(), ConflictBackoff { delay, retry_at: now.plus(delay) });
         }
         self.by_job.insert(key, evaluation.id);
-        self.captured.insert(evaluation.id, evaluation);
+        self.evaluations.insert(evaluation.id, evaluation);
         actions
     }
 
     /// Unblocks evaluations after a node of this class joined, became ready or gained capacity at `index`.
     pub fn unblock(&mut self, node: NodeId, class: &Text, index: u64, now: Time) -> Vec<Action> {
         self.prune(now);
-        remember(&mut self.classes, class.clone(), index, now);
-        remember(&mut self.nodes, node, index, now);
-        if self.captured.is_empty() {
+        record_change(&mut self.class_changes, class.clone(), index, now);
+        record_change(&mut self.node_changes, node, index, now);
+        if self.evaluations.is_empty() {
             return Vec::new();
         }
-        let unblocked = self.captured.values().filter(|evaluation| {
+        let unblocked = self.evaluations.values().filter(|evaluation| {
             if evaluation.node_id.is_some() {
                 return evaluation.node_id == node;
             }
@@ -117,9 +119,9 @@ impl Blocked {
         if self.conflicts.is_empty() {
             return Vec::new();
         }
-        let failed = self.captured.values().filter(|evaluation| {
+        let failed = self.evaluations.values().filter(|evaluation| {
             evaluation.triggered_by == Trigger::MaxPlans
-                && self.conflicts.get(&key_of(evaluation)).is_none_or(|conflict| conflict.due <= now)
+                && self.conflicts.get(&job_key(evaluation)).is_none_or(|conflict| conflict.retry_at <= now)
         });
         let failed: Vec<_> = failed.map(|evaluation| evaluation.id).collect();
         self.release(&failed)
@@ -142,12 +144,12 @@ impl Blocked {
 
     /// Whether an evaluation is tracked here.
     pub fn contains(&self, id: EvaluationId) -> bool {
-        self.captured.contains_key(&id)
+        self.evaluations.contains_key(&id)
     }
 
     /// Returns the counts of blocked evaluations.
     pub fn stats(&self) -> Stats {
-        Stats { blocked: self.captured.len(), escaped: self.escaped.len() }
+        Stats { blocked: self.evaluations.len(), escaped: self.escaped.len() }
     }
 
     fn release(&mut self, ids: &[EvaluationId]) -> Vec<Action> {
@@ -155,9 +157,9 @@ impl Blocked {
     }
 
     fn remove(&mut self, id: EvaluationId) -> Option<Arc<Evaluation>> {
-        let evaluation = self.captured.remove(&id)?;
+        let evaluation = self.evaluations.remove(&id)?;
         self.escaped.remove(&id);
-        let key = (key_of(&evaluation), evaluation.node_id);
+        let key = (job_key(&evaluation), evaluation.node_id);
         if self.by_job.get(&key) == Some(&id) {
             self.by_job.remove(&key);
         }
@@ -167,9 +169,9 @@ impl Blocked {
     fn missed_a_change(&self, evaluation: &Evaluation) -> bool {
         let seen = evaluation.snapshot_index;
         if evaluation.node_id.is_some() {
-            return self.nodes.get(&evaluation.node_id).is_some_and(|(index, _)| *index > seen);
+            return self.node_changes.get(&evaluation.node_id).is_some_and(|(index, _)| *index > seen);
         }
-        self.classes.iter().any(|(class, (index, _))| {
+        self.class_changes.iter().any(|(class, (index, _))| {
             *index > seen
                 && (evaluation.escaped_computed_class
                     || evaluation.class_eligibility.get(class.as_str()).copied().unwrap_or(true))
@@ -183,14 +185,14 @@ impl Blocked {
         }
         self.last_pruned = now;
         let oldest = Time(now.0.saturating_sub(CHANGE_RETENTION.0));
-        self.classes.retain(|_, (_, time)| *time >= oldest);
-        self.nodes.retain(|_, (_, time)| *time >= oldest);
-        self.conflicts.retain(|_, conflict| conflict.due >= oldest);
+        self.class_changes.retain(|_, (_, time)| *time >= oldest);
+        self.node_changes.retain(|_, (_, time)| *time >= oldest);
+        self.conflicts.retain(|_, conflict| conflict.retry_at >= oldest);
     }
 }
 
 /// Records a change. The highest index wins, in whatever order changes arrive.
-fn remember<K: Ord>(changes: &mut BTreeMap<K, (u64, Time)>, key: K, index: u64, now: Time) {
+fn record_change<K: Ord>(changes: &mut BTreeMap<K, (u64, Time)>, key: K, index: u64, now: Time) {
     let change = changes.entry(key).or_insert((index, now));
     *change = (change.0.max(index), now);
 }
@@ -222,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_change_of_an_eligible_or_new_class_unblocks_and_an_ineligible_does_not() {
-        let mut blocked = Blocked::default();
+        let mut blocked = BlockedEvaluations::default();
         let a = with_class(evaluation(1, "a", 5), "v1:x", true);
         let b = with_class(evaluation(2, "b", 5), "v1:x", false);
         assert_eq!(blocked.block(Arc::clone(&a), Time(1)), []);
@@ -234,7 +236,7 @@ mod tests {
 
     #[test]
     fn an_escaped_evaluation_is_unblocked_by_any_node() {
-        let mut blocked = Blocked::default();
+        let mut blocked = BlockedEvaluations::default();
         let mut a = evaluation(1, "a", 5);
         a.escaped_computed_class = true;
         let a = with_class(a, "v1:x", false);
@@ -245,29 +247,29 @@ mod tests {
 
     #[test]
     fn an_evaluation_that_missed_a_change_is_unblocked_at_once() {
-        let mut blocked = Blocked::default();
+        let mut blocked = BlockedEvaluations::default();
         blocked.unblock(NODE, &"v1:x".into(), 10, Time(1));
-        let early = with_class(evaluation(1, "a", 9), "v1:x", true);
-        assert_eq!(blocked.block(Arc::clone(&early), Time(1)), [Action::Enqueue(early)]);
+        let stale = with_class(evaluation(1, "a", 9), "v1:x", true);
+        assert_eq!(blocked.block(Arc::clone(&stale), Time(1)), [Action::Enqueue(stale)]);
         assert_eq!(blocked.block(with_class(evaluation(2, "a", 10), "v1:x", true), Time(1)), []);
         assert_eq!(blocked.block(with_class(evaluation(3, "b", 9), "v1:x", false), Time(1)), []);
         // An older change that arrives later does not lower the index.
         blocked.unblock(NodeId([8; 16]), &"v1:x".into(), 4, Time(2));
-        let early = with_class(evaluation(4, "c", 9), "v1:x", true);
-        assert_eq!(blocked.block(Arc::clone(&early), Time(1)), [Action::Enqueue(early)]);
+        let stale = with_class(evaluation(4, "c", 9), "v1:x", true);
+        assert_eq!(blocked.block(Arc::clone(&stale), Time(1)), [Action::Enqueue(stale)]);
     }
 
     #[test]
-    fn changes_are_forgotten_after_a_quarter_of_an_hour() {
-        let mut blocked = Blocked::default();
+    fn changes_are_pruned_after_the_retention_period() {
+        let mut blocked = BlockedEvaluations::default();
         blocked.unblock(NODE, &"v1:x".into(), 10, Time(1));
         blocked.unblock(NODE, &"v1:y".into(), 3, Time(1).plus(Duration::from_secs(16 * 60)));
         assert_eq!(blocked.block(with_class(evaluation(1, "a", 9), "v1:x", true), Time(1)), []);
     }
 
     #[test]
-    fn of_two_blocked_evaluations_of_a_job_the_newer_one_stays() {
-        let mut blocked = Blocked::default();
+    fn newer_blocked_evaluation_of_a_job_cancels_the_older() {
+        let mut blocked = BlockedEvaluations::default();
         let old = Arc::new(evaluation(1, "a", 5));
         let new = Arc::new(evaluation(2, "a", 8));
         blocked.block(Arc::clone(&old), Time(1));
@@ -278,18 +280,18 @@ mod tests {
 
     #[test]
     fn evaluations_of_a_system_job_wait_for_their_own_node() {
-        let mut blocked = Blocked::default();
-        let here = Arc::new(Evaluation { node_id: NODE, ..evaluation(1, "a", 5) });
-        let there = Arc::new(Evaluation { node_id: NodeId([8; 16]), ..evaluation(2, "a", 5) });
-        assert_eq!(blocked.block(Arc::clone(&here), Time(1)), []);
-        assert_eq!(blocked.block(Arc::clone(&there), Time(1)), []);
-        assert_eq!(blocked.unblock(NODE, &"v1:x".into(), 6, Time(1)), [Action::Enqueue(here)]);
-        assert_eq!(blocked.untrack(&JobKey::new(&"default".into(), &"a".into())), [there]);
+        let mut blocked = BlockedEvaluations::default();
+        let on_node = Arc::new(Evaluation { node_id: NODE, ..evaluation(1, "a", 5) });
+        let on_other_node = Arc::new(Evaluation { node_id: NodeId([8; 16]), ..evaluation(2, "a", 5) });
+        assert_eq!(blocked.block(Arc::clone(&on_node), Time(1)), []);
+        assert_eq!(blocked.block(Arc::clone(&on_other_node), Time(1)), []);
+        assert_eq!(blocked.unblock(NODE, &"v1:x".into(), 6, Time(1)), [Action::Enqueue(on_node)]);
+        assert_eq!(blocked.untrack(&JobKey::new(&"default".into(), &"a".into())), [on_other_node]);
     }
 
     #[test]
     fn rejected_plans_are_retried_with_exponential_backoff() {
-        let mut blocked = Blocked::default();
+        let mut blocked = BlockedEvaluations::default();
         let conflict = Arc::new(Evaluation { triggered_by: Trigger::MaxPlans, ..evaluation(1, "a", 5) });
         let mut now = Time(1);
         blocked.block(Arc::new(evaluation(2, "b", 5)), now);
@@ -299,7 +301,7 @@ mod tests {
             assert_eq!(blocked.unblock_conflicts(Time(now.0 - 1)), [], "after less than {seconds} s");
             assert_eq!(blocked.unblock_conflicts(now), [Action::Enqueue(Arc::clone(&conflict))]);
         }
-        blocked.untrack(&key_of(&conflict));
+        blocked.untrack(&job_key(&conflict));
         blocked.block(Arc::clone(&conflict), now);
         assert_eq!(blocked.unblock_conflicts(now.plus(MIN_CONFLICT_BACKOFF)), [Action::Enqueue(conflict)]);
         assert_eq!(blocked.stats().blocked, 1, "the evaluation that waits for capacity stays blocked");

@@ -21,9 +21,9 @@ pub struct Limits {
     /// An evaluation fails after this many deliveries.
     pub delivery_limit: u32,
     /// The delay after the first failed delivery.
-    pub first_delay: Duration,
+    pub initial_delay: Duration,
     /// The delay after later failures, multiplied by the number of failed deliveries minus one.
-    pub later_delay: Duration,
+    pub subsequent_delay: Duration,
 }
 
 impl Default for Limits {
@@ -31,8 +31,8 @@ impl Default for Limits {
         Self {
             nack_timeout: Duration::from_secs(60),
             delivery_limit: 3,
-            first_delay: Duration::from_secs(1),
-            later_delay: Duration::from_secs(20),
+            initial_delay: Duration::from_secs(1),
+            subsequent_delay: Duration::from_secs(20),
         }
     }
 }
@@ -68,7 +68,7 @@ pub enum Action {
     /// These were superseded by a newer evaluation of their job: write them as cancelled.
     Cancel(Vec<EvaluationId>),
     /// The evaluation reached the delivery limit: mark it failed and create a follow-up.
-    GiveUp(Arc<Evaluation>),
+    Fail(Arc<Evaluation>),
 }
 
 /// The token belongs to a delivery that has ended.
@@ -100,7 +100,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Tracked {
+struct TrackedEvaluation {
     evaluation: Arc<Evaluation>,
     deliveries: u32,
     stage: Stage,
@@ -109,7 +109,7 @@ struct Tracked {
 }
 
 #[derive(Debug, Default)]
-struct Slot {
+struct JobSlot {
     /// The evaluation that is ready, in flight or waiting for its redelivery.
     current: Option<EvaluationId>,
     /// Ordered by priority, then by index.
@@ -122,8 +122,8 @@ type ReadyKey = (bool, Reverse<i64>, u64, EvaluationId);
 #[derive(Debug)]
 pub struct Broker {
     limits: Limits,
-    tracked: BTreeMap<EvaluationId, Tracked>,
-    jobs: BTreeMap<JobKey, Slot>,
+    tracked: BTreeMap<EvaluationId, TrackedEvaluation>,
+    jobs: BTreeMap<JobKey, JobSlot>,
     ready: BTreeSet<ReadyKey>,
     delayed: BTreeSet<(Time, EvaluationId)>,
     timeouts: BTreeSet<(Time, EvaluationId)>,
@@ -163,12 +163,12 @@ impl Broker {
             }
             return Vec::new();
         }
-        let until = now.monotonic.plus(remaining_delay(&evaluation, now.wall));
-        let is_delayed = until > now.monotonic;
-        let stage = if is_delayed { Stage::Delayed(until) } else { Stage::Pending };
-        self.tracked.insert(id, Tracked { evaluation, deliveries: 0, stage, requeued: None });
+        let ready_at = now.monotonic.plus(remaining_delay(&evaluation, now.wall));
+        let is_delayed = ready_at > now.monotonic;
+        let stage = if is_delayed { Stage::Delayed(ready_at) } else { Stage::Pending };
+        self.tracked.insert(id, TrackedEvaluation { evaluation, deliveries: 0, stage, requeued: None });
         if is_delayed {
-            self.delayed.insert((until, id));
+            self.delayed.insert((ready_at, id));
             return Vec::new();
         }
         self.admit(id)
@@ -206,7 +206,7 @@ impl Broker {
     pub fn acknowledge(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
         self.end_delivery(id, token)?;
         let Some(tracked) = self.tracked.remove(&id) else { return Ok(Vec::new()) };
-        let mut actions = self.release(id, &key_of(&tracked.evaluation));
+        let mut actions = self.release(id, &job_key(&tracked.evaluation));
         if let Some(requeued) = tracked.requeued {
             actions.extend(self.enqueue(requeued, now));
         }
@@ -249,7 +249,7 @@ impl Broker {
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         let mut actions = Vec::new();
         while let Some(id) = pop_due(&mut self.timeouts, now.monotonic) {
-            if let Some(Tracked { stage: Stage::InFlight(token, _), .. }) = self.tracked.get(&id) {
+            if let Some(TrackedEvaluation { stage: Stage::InFlight(token, _), .. }) = self.tracked.get(&id) {
                 let token = *token;
                 if self.end_delivery(id, token).is_ok() {
                     actions.extend(self.redeliver(id, now));
@@ -273,10 +273,10 @@ impl Broker {
         let mut actions = Vec::new();
         for &id in ids {
             let Some(tracked) = self.tracked.remove(&id) else { continue };
-            let key = key_of(&tracked.evaluation);
+            let key = job_key(&tracked.evaluation);
             match tracked.stage {
-                Stage::Delayed(until) => {
-                    self.delayed.remove(&(until, id));
+                Stage::Delayed(ready_at) => {
+                    self.delayed.remove(&(ready_at, id));
                 }
                 Stage::Ready => {
                     self.ready.remove(&ready_key(&tracked.evaluation));
@@ -302,7 +302,7 @@ impl Broker {
 
     /// Whether a worker is processing the evaluation.
     pub fn is_in_flight(&self, id: EvaluationId) -> bool {
-        matches!(self.tracked.get(&id), Some(Tracked { stage: Stage::InFlight(..), .. }))
+        matches!(self.tracked.get(&id), Some(TrackedEvaluation { stage: Stage::InFlight(..), .. }))
     }
 
     /// Returns the counts of evaluations by stage.
@@ -326,7 +326,7 @@ impl Broker {
     fn admit(&mut self, id: EvaluationId) -> Vec<Action> {
         let Some(tracked) = self.tracked.get(&id) else { return Vec::new() };
         let is_new = !is_unblocked(&tracked.evaluation);
-        let slot = self.jobs.entry(key_of(&tracked.evaluation)).or_default();
+        let slot = self.jobs.entry(job_key(&tracked.evaluation)).or_default();
         if is_new
             && let Some(current) = slot.current
             && let Some(displaced) = self.tracked.get_mut(&current)
@@ -360,7 +360,9 @@ impl Broker {
 
     fn end_delivery(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         match self.tracked.get(&id) {
-            Some(Tracked { stage: Stage::InFlight(current_token, deadline), .. }) if *current_token == token => {
+            Some(TrackedEvaluation { stage: Stage::InFlight(current_token, deadline), .. })
+                if *current_token == token =>
+            {
                 if let Some(deadline) = deadline {
                     self.timeouts.remove(&(*deadline, id));
                 }
@@ -376,20 +378,20 @@ impl Broker {
         if tracked.deliveries >= self.limits.delivery_limit {
             let evaluation = Arc::clone(&tracked.evaluation);
             self.tracked.remove(&id);
-            let mut actions = vec![Action::GiveUp(Arc::clone(&evaluation))];
-            actions.extend(self.release(id, &key_of(&evaluation)));
+            let mut actions = vec![Action::Fail(Arc::clone(&evaluation))];
+            actions.extend(self.release(id, &job_key(&evaluation)));
             return actions;
         }
         if let Some(requeued) = tracked.requeued.take() {
             tracked.evaluation = requeued;
         }
         let delay = match tracked.deliveries {
-            0 | 1 => self.limits.first_delay,
-            more => Duration(self.limits.later_delay.0.saturating_mul(i64::from(more - 1))),
+            0 | 1 => self.limits.initial_delay,
+            deliveries => Duration(self.limits.subsequent_delay.0.saturating_mul(i64::from(deliveries - 1))),
         };
-        let until = now.monotonic.plus(delay);
-        tracked.stage = Stage::Delayed(until);
-        self.delayed.insert((until, id));
+        let ready_at = now.monotonic.plus(delay);
+        tracked.stage = Stage::Delayed(ready_at);
+        self.delayed.insert((ready_at, id));
         Vec::new()
     }
 
@@ -443,21 +445,21 @@ impl Broker {
 fn remaining_delay(evaluation: &Evaluation, now: Time) -> Duration {
     match evaluation.wait_until {
         Time(0) => evaluation.wait,
-        until => until.since(now).min(until.since(Time(evaluation.create_time))),
+        wait_until => wait_until.since(now).min(wait_until.since(Time(evaluation.create_time))),
     }
 }
 
 /// Removes and returns the first entry if it is due.
-fn pop_due(waiting: &mut BTreeSet<(Time, EvaluationId)>, now: Time) -> Option<EvaluationId> {
-    let (due, _) = waiting.first()?;
+fn pop_due(timers: &mut BTreeSet<(Time, EvaluationId)>, now: Time) -> Option<EvaluationId> {
+    let (due, _) = timers.first()?;
     if *due > now {
         return None;
     }
-    waiting.pop_first().map(|(_, id)| id)
+    timers.pop_first().map(|(_, id)| id)
 }
 
 /// The key of an evaluation's job.
-pub fn key_of(evaluation: &Evaluation) -> JobKey {
+pub fn job_key(evaluation: &Evaluation) -> JobKey {
     JobKey::new(&evaluation.namespace, &evaluation.job_id)
 }
 /// Whether an evaluation was blocked before. All blocked evaluations are woken whenever capacity frees up, and most

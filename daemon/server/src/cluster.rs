@@ -53,9 +53,9 @@ pub struct GossipServer {
     /// Its region.
     pub region: Text,
     /// `HOST:PORT` of its RPC port.
-    pub rpc: String,
+    pub rpc_address: String,
     /// Its `bootstrap_expect`.
-    pub expect: u32,
+    pub bootstrap_expect: u32,
     /// Its gossip status.
     pub status: Status,
 }
@@ -67,14 +67,14 @@ pub fn parse_server(member: &Member) -> Option<GossipServer> {
         return None;
     }
     let host = tag("rpc_addr")?;
-    let rpc =
+    let rpc_address =
         if host.contains(':') { format!("[{host}]:{}", tag("port")?) } else { format!("{host}:{}", tag("port")?) };
     Some(GossipServer {
         id: ServerId(tag("id")?.parse().ok()?),
         name: member.name.clone(),
         region: tag("region")?.into(),
-        rpc,
-        expect: tag("expect").and_then(|text| text.parse().ok()).unwrap_or(0),
+        rpc_address,
+        bootstrap_expect: tag("expect").and_then(|text| text.parse().ok()).unwrap_or(0),
         status: member.status,
     })
 }
@@ -91,31 +91,31 @@ impl Cluster {
             join_failure: Mutex::default(),
         }));
         cluster.0.server.set_cluster(cluster.clone());
-        let follower = cluster.clone();
-        runtime.tasks.spawn_restarting(TaskKind::LeaderDuty, "autopilot", move || follower.clone().run());
+        let handle = cluster.clone();
+        runtime.tasks.spawn_restarting(TaskKind::LeaderLoop, "autopilot", move || handle.clone().run());
         cluster
     }
 
     /// Records the outcome of a gossip join, for the diagnosis of a cluster that does not bootstrap.
-    pub fn note_join_failure(&self, error: Option<String>) {
+    pub fn record_join_failure(&self, error: Option<String>) {
         *self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner) = error;
     }
 
     /// Why this server has no leader, if it knows: what blocks the bootstrap, or which voters are unreachable.
     pub(crate) fn no_leader_cause(&self) -> Option<String> {
-        let known = self.server_statuses();
-        let voters: Vec<&ServerStatus> = known
+        let status = self.server_statuses();
+        let voters: Vec<&ServerStatus> = status
             .values()
-            .filter(|known| known.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
+            .filter(|status| status.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
             .collect();
         if voters.is_empty() {
             let last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
             return Some(last.clone()).filter(|last| !last.is_empty());
         }
         let is_unavailable =
-            |known: &&&ServerStatus| matches!(known.gossip_status, Some(GossipStatus::Failed | GossipStatus::Left));
+            |status: &&&ServerStatus| matches!(status.gossip_status, Some(GossipStatus::Failed | GossipStatus::Left));
         let unavailable: Vec<&str> =
-            voters.iter().filter(is_unavailable).map(|known| known.server.name.as_str()).collect();
+            voters.iter().filter(is_unavailable).map(|status| status.server.name.as_str()).collect();
         (unavailable.len() * 2 >= voters.len()).then(|| {
             format!(
                 "no quorum, because {} of {} voters have failed or left: {}",
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     /// The alive servers of a region.
-    pub fn alive_in(&self, region: &str) -> Vec<GossipServer> {
+    pub fn alive_servers_in(&self, region: &str) -> Vec<GossipServer> {
         let mut servers = self.servers();
         servers.retain(|peer| peer.status == Status::Alive && peer.region == region);
         servers
@@ -155,8 +155,8 @@ impl Cluster {
     /// The combined gossip and Raft view of each server in this region.
     pub fn server_statuses(&self) -> BTreeMap<ServerId, ServerStatus> {
         let server = &self.0.server;
-        let health = server.raft().health();
-        let mut known: BTreeMap<ServerId, ServerStatus> = BTreeMap::new();
+        let health = server.raft().peer_health();
+        let mut statuses: BTreeMap<ServerId, ServerStatus> = BTreeMap::new();
         for member in server.raft().configuration().members {
             let found = health.iter().find(|health| health.id == member.id);
             let raft_member = RaftMember {
@@ -166,7 +166,7 @@ impl Cluster {
                 last_contact: found.and_then(|health| health.last_contact),
                 lag: found.map_or(0, |health| health.lag),
             };
-            known.insert(
+            statuses.insert(
                 member.id,
                 ServerStatus { server: member.server, gossip_status: None, raft_member: Some(raft_member) },
             );
@@ -177,8 +177,8 @@ impl Cluster {
                 Status::Failed => GossipStatus::Failed,
                 Status::Leaving | Status::Left => GossipStatus::Left,
             };
-            let gossip_server = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
-            let entry = known.entry(peer.id).or_insert(ServerStatus {
+            let gossip_server = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc_address };
+            let entry = statuses.entry(peer.id).or_insert(ServerStatus {
                 server: gossip_server.clone(),
                 gossip_status: None,
                 raft_member: None,
@@ -190,32 +190,32 @@ impl Cluster {
             }
         }
         // Use this server's own name and address, because gossip may show a clone with the same ID.
-        if let Some(local) = known.get_mut(&server.raft().id()) {
+        if let Some(local) = statuses.get_mut(&server.raft().id()) {
             let config = server.config();
             let name = format!("{}.{}", config.name, config.region);
             local.server = nomadd_raft::Server { name, address: config.rpc_address.to_string() };
         }
-        known
+        statuses
     }
 
     async fn run(self) {
         let mut changes = self.0.gossip.changes();
-        let mut failed = BTreeSet::new();
+        let mut failures = BTreeSet::new();
         loop {
             let server = &self.0.server;
             if server.raft().configuration().members.is_empty() {
                 self.bootstrap().await;
-            } else if !server.is_leading() {
+            } else if !server.is_leader_or_transferring() {
                 // The history of an earlier leadership would be stale in the next one.
                 *self.health_history() = HealthHistory::default();
-                if !server.raft().knows_leader() {
+                if !server.raft().has_leader() {
                     self.find_moved_servers().await;
                 }
-            } else if server.leads() {
-                failed = self.reconcile(&failed).await;
+            } else if server.is_leader() {
+                failures = self.reconcile(&failures).await;
             }
             // Reconcile after a gossip change or the interval, whichever comes first.
-            let _either = tokio::time::timeout(RECONCILE_INTERVAL, changes.changed()).await;
+            let _changed_or_elapsed = tokio::time::timeout(RECONCILE_INTERVAL, changes.changed()).await;
             if changes.has_changed().is_err() {
                 return;
             }
@@ -229,10 +229,10 @@ impl Cluster {
         let raft = self.0.server.raft();
         for (id, ServerStatus { server, gossip_status, raft_member }) in self.server_statuses() {
             let is_alive_peer = raft_member.is_some() && gossip_status == Some(GossipStatus::Alive) && id != raft.id();
-            // `Unknown` means that the server became a member just now, as during bootstrap.
+            // `UnknownServer` means that the server became a member just now, as during bootstrap.
             if is_alive_peer
                 && let Err(error) = raft.use_discovered_address(id, server).await
-                && !matches!(error, MembershipError::Unknown { .. })
+                && !matches!(error, MembershipError::UnknownServer { .. })
             {
                 self.log_error_once(error.to_string());
             }
@@ -270,19 +270,21 @@ impl Cluster {
     /// different server. Two servers that see different members can therefore never both succeed.
     async fn bootstrap(&self) {
         let server = &self.0.server;
-        let (local_id, expect) = (server.raft().id(), server.config().expect);
+        let (local_id, expect) = (server.raft().id(), server.config().bootstrap_expect);
         if expect == 0 {
-            self.explain_waiting();
+            self.log_waiting_reason();
             return;
         }
-        let mut alive = self.alive_in(&server.config().region);
+        let mut alive = self.alive_servers_in(&server.config().region);
         alive.sort_by_key(|peer| peer.id);
         // With `bootstrap_expect = 1` the other servers' values do not matter. Such a server must not start a second
         // cluster next to an existing one, or in place of a lost log.
-        if expect == 1 && (server.raft().refused().is_some() || self.cluster_may_exist().await) {
+        if expect == 1 && (server.raft().exclusion_reason().is_some() || self.cluster_may_exist().await) {
             return;
         }
-        if let Some(peer) = alive.iter().find(|peer| expect > 1 && peer.expect != 0 && peer.expect != expect) {
+        if let Some(peer) =
+            alive.iter().find(|peer| expect > 1 && peer.bootstrap_expect != 0 && peer.bootstrap_expect != expect)
+        {
             // Once a cluster exists, `bootstrap_expect` no longer matters.
             if self.cluster_may_exist().await {
                 return;
@@ -290,11 +292,11 @@ impl Cluster {
             self.log_error_once(format!(
                 "{} has bootstrap_expect = {}, and this server has {expect}: the cluster cannot bootstrap until \
                  both match; change one of them and restart that server",
-                peer.name, peer.expect
+                peer.name, peer.bootstrap_expect
             ));
             return;
         }
-        alive.retain(|peer| peer.expect == expect);
+        alive.retain(|peer| peer.bootstrap_expect == expect);
         if alive.len() < expect as usize {
             let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let cause =
@@ -307,7 +309,7 @@ impl Cluster {
         }
         if let Some(first) = alive.first().filter(|first| first.id != local_id) {
             // That server bootstraps. It is called only so that this one can report a broken RPC path, too.
-            match self.hello(&first.rpc, false).await {
+            match self.hello(&first.rpc_address, false).await {
                 Ok(_) => self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner).clear(),
                 Err(error) => self.warn_unreachable(first, &error),
             }
@@ -318,24 +320,24 @@ impl Cluster {
         }
         let mut servers = Vec::new();
         for peer in &alive {
-            let address = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc.clone() };
+            let address = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc_address.clone() };
             servers.push((peer.id, address));
             if peer.id == local_id {
                 continue;
             }
-            match self.hello(&peer.rpc, true).await {
-                Ok(answer) if answer.bootstrapped => {
+            match self.hello(&peer.rpc_address, true).await {
+                Ok(response) if response.bootstrapped => {
                     tracing::info!(server = %peer.name, "a cluster already exists; waiting for its leader to add this server");
                     return;
                 }
-                Ok(answer) if answer.id != peer.id.0 => {
+                Ok(response) if response.id != peer.id.0 => {
                     self.log_error_once(format!(
                         "{} responds at the address of {}: check advertise.rpc on both",
-                        answer.name, peer.name
+                        response.name, peer.name
                     ));
                     return;
                 }
-                Ok(answer) if !answer.promised => return,
+                Ok(response) if !response.bootstrap_promised => return,
                 Ok(_) => {}
                 Err(error) => {
                     self.warn_unreachable(peer, &error);
@@ -352,7 +354,7 @@ impl Cluster {
     }
 
     /// A server without `bootstrap_expect` waits for the leader of its region to add it.
-    fn explain_waiting(&self) {
+    fn log_waiting_reason(&self) {
         let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let cause = diagnosis::not_added(&self.servers(), &self.0.server.config().region, join_failure.as_deref());
         let message = format!("no cluster yet: {cause}");
@@ -378,7 +380,7 @@ impl Cluster {
                 continue;
             }
             let name = &peer.name;
-            let reason = match self.hello(&peer.rpc, false).await {
+            let reason = match self.hello(&peer.rpc_address, false).await {
                 Ok(response) if !response.bootstrapped => continue,
                 Ok(_) => format!("{name} is in a cluster already; waiting for its leader to add this server"),
                 Err(_) => format!(
@@ -402,13 +404,13 @@ impl Cluster {
     /// is not logged again.
     async fn reconcile(&self, previous_failures: &BTreeSet<String>) -> BTreeSet<String> {
         let server = &self.0.server;
-        let (settings, now) = (server.autopilot(), server.monotonic_now());
-        let known = self.server_statuses();
-        let actions = decide(&known, &settings, &mut self.health_history(), now);
-        let mut failed = BTreeSet::new();
+        let (settings, now) = (server.autopilot_settings(), server.monotonic_now());
+        let statuses = self.server_statuses();
+        let actions = decide(&statuses, &settings, &mut self.health_history(), now);
+        let mut failures = BTreeSet::new();
         for action in actions {
-            let done = tokio::time::timeout(RPC_TIMEOUT, self.perform(action.clone())).await;
-            let Err(reason) = done.unwrap_or_else(|_| Err(format!("timed out after {} s", RPC_TIMEOUT.as_secs())))
+            let result = tokio::time::timeout(RPC_TIMEOUT, self.perform(action.clone())).await;
+            let Err(reason) = result.unwrap_or_else(|_| Err(format!("timed out after {} s", RPC_TIMEOUT.as_secs())))
             else {
                 continue;
             };
@@ -416,20 +418,20 @@ impl Cluster {
             if !previous_failures.contains(&failure) {
                 tracing::warn!(?action, %reason, "failed to change the Raft configuration; retrying");
             }
-            failed.insert(failure);
+            failures.insert(failure);
         }
-        if let Some(GossipServer { name, rpc, .. }) = self.find_duplicate().await {
+        if let Some(GossipServer { name, rpc_address, .. }) = self.find_duplicate().await {
             let message = format!(
-                "{name} at {rpc} has the same ID as this server: the data directory of one was copied to the other, \
+                "{name} at {rpc_address} has the same ID as this server: the data directory of one was copied to the other, \
                  so they cannot form a cluster; on the copy, stop the agent, move DATA_DIR/server away, and start it \
                  without bootstrap_expect and with the other server's address in server_join"
             );
             if !previous_failures.contains(&message) {
                 tracing::error!("{message}");
             }
-            failed.insert(message);
+            failures.insert(message);
         }
-        failed
+        failures
     }
 
     /// Finds another server with this server's ID. A single-server leader requests no votes, so only gossip reveals the
@@ -438,11 +440,11 @@ impl Cluster {
         let server = &self.0.server;
         let (local_id, config) = (server.raft().id(), server.config());
         let name = format!("{}.{}", config.name, config.region);
-        let is_copy = |peer: &GossipServer| peer.id == local_id && *peer.name != *name;
-        let copy = self.alive_in(&config.region).into_iter().find(is_copy)?;
+        let is_duplicate = |peer: &GossipServer| peer.id == local_id && *peer.name != *name;
+        let duplicate = self.alive_servers_in(&config.region).into_iter().find(is_duplicate)?;
         // Gossip also shows a renamed server under its old name for a while.
-        let response = self.hello(&copy.rpc, false).await.ok()?;
-        (response.id == local_id.0 && response.name == copy.name).then_some(copy)
+        let response = self.hello(&duplicate.rpc_address, false).await.ok()?;
+        (response.id == local_id.0 && response.name == duplicate.name).then_some(duplicate)
     }
 
     async fn perform(&self, action: Action) -> Result<(), String> {
@@ -454,12 +456,12 @@ impl Cluster {
                     self.log_error_once(reason);
                     return Ok(());
                 }
-                server.set_cluster_mode(ClusterMode::Others);
+                server.set_cluster_mode(ClusterMode::MultiServer);
                 raft.add_learner(id, address.clone()).await.map_err(|error| error.to_string())?;
                 tracing::info!(name = %address.name, address = %address.address, "added a server as a non-voter");
                 Ok(())
             }
-            Action::Move(id, address) => {
+            Action::UpdateAddress(id, address) => {
                 // This server need not confirm its own identity.
                 if id != raft.id() {
                     let response = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
@@ -475,8 +477,8 @@ impl Cluster {
                 Ok(())
             }
             Action::Remove(id, reason) => {
-                let removed = raft.remove(id).await.map_err(|error| error.to_string());
-                server.update_single_server_mode();
+                let removed = raft.remove_server(id).await.map_err(|error| error.to_string());
+                server.update_cluster_mode();
                 removed?;
                 tracing::info!(%id, reason, "removed a server");
                 Ok(())
@@ -492,17 +494,17 @@ impl Cluster {
             return Some(format!("{name} responds at the address of another server: check advertise.rpc on both"));
         }
         let enabled_set = server.state().command_set();
-        if CommandSet::of(response.commands) < enabled_set {
+        if CommandSet::from_number(response.command_set) < enabled_set {
             return Some(format!(
                 "{name} runs an older release, which supports Raft commands up to set {}, and this cluster uses set \
                  {enabled_set}: it is not added; upgrade it to the release of the other servers",
-                CommandSet::of(response.commands)
+                CommandSet::from_number(response.command_set)
             ));
         }
         let member_ids: Vec<NodeId> = server.raft().configuration().members.iter().map(|member| member.id.0).collect();
         let has_unknown_members = response.members.iter().any(|member| !member_ids.contains(&member.id));
-        let knows_us = response.members.iter().any(|member| member_ids.contains(&member.id));
-        if response.bootstrapped && has_unknown_members && !knows_us {
+        let shares_a_member = response.members.iter().any(|member| member_ids.contains(&member.id));
+        if response.bootstrapped && has_unknown_members && !shares_a_member {
             return Some(format!(
                 "{name} belongs to another cluster and is not added: to join it to this one, stop it, move its \
                  data_dir away, and start it with this server's address in server_join"
@@ -513,11 +515,11 @@ impl Cluster {
 
     /// The Autopilot configuration in force.
     pub fn settings(&self) -> Settings {
-        self.0.server.autopilot()
+        self.0.server.autopilot_settings()
     }
     /// The wall clock time since which each server has been healthy.
     pub fn healthy_since(&self) -> BTreeMap<ServerId, Time> {
         let (now, monotonic) = (self.0.server.now(), self.0.server.monotonic_now());
-        self.health_history().healthy.iter().map(|(id, since)| (*id, now.plus(since.since(monotonic)))).collect()
+        self.health_history().healthy_since.iter().map(|(id, since)| (*id, now.plus(since.since(monotonic)))).collect()
     }
 }

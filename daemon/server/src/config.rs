@@ -29,11 +29,11 @@ pub struct Config {
     /// The version that this server advertises.
     pub version: Text,
     /// `bootstrap_expect`: how many servers form a new cluster. With 0, this server waits for a leader to add it.
-    pub expect: u32,
+    pub bootstrap_expect: u32,
     /// The Autopilot configuration of a new cluster.
     pub autopilot: Settings,
     /// Opens connections to other servers; `None` for a server that has no peers.
-    pub dial: Option<Arc<dyn Dial>>,
+    pub dialer: Option<Arc<dyn Dial>>,
     /// The directory for this server's unreplicated files, such as its keystore. It is created if missing.
     pub directory: PathBuf,
     /// The initial number of scheduler workers; 0 disables scheduling on this server.
@@ -226,9 +226,9 @@ impl Config {
             id: "00000000-0000-4000-8000-000000000001".into(),
             rpc_address: "127.0.0.1:4647".into(),
             version: env!("CARGO_PKG_VERSION").into(),
-            expect: 1,
+            bootstrap_expect: 1,
             autopilot: Settings::default(),
-            dial: None,
+            dialer: None,
             directory,
             schedulers: std::thread::available_parallelism().map_or(1, usize::from),
             enabled_schedulers: Vec::new(),

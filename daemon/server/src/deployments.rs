@@ -20,7 +20,7 @@ use crate::server::Server;
 
 /// Whether to pause or resume a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum PauseAction {
     /// Pause the deployment.
     Pause,
     /// Resume the deployment.
@@ -28,26 +28,26 @@ pub enum Progress {
 }
 
 /// Pauses or resumes a deployment.
-pub async fn set_progress(
+pub async fn set_paused(
     server: &Server,
     _caller: &Caller,
     id: DeploymentId,
-    progress: Progress,
+    action: PauseAction,
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
-    let deployment = find(&state, id)?;
-    let (status, description, evaluation) = match progress {
-        Progress::Pause => {
+    let deployment = find_deployment(&state, id)?;
+    let (status, description, evaluation) = match action {
+        PauseAction::Pause => {
             require_active(deployment, "pause")?;
             (DeploymentStatus::Paused, "Deployment is paused", None)
         }
-        Progress::Resume => {
+        PauseAction::Resume => {
             require_active(deployment, "resume")?;
             let evaluation = evaluation_of_deployment(server, &state, deployment);
             (DeploymentStatus::Running, running_description(deployment), evaluation)
         }
     };
-    set_status(server, id, status, description, evaluation, Rollback::NotWanted).await
+    set_status(server, id, status, description, evaluation, Rollback::Disabled).await
 }
 
 /// Fails a deployment; the job reverts to its newest stable version if any group has `auto_revert`.
@@ -57,11 +57,11 @@ pub async fn fail(
     id: DeploymentId,
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
-    let deployment = find(&state, id)?;
+    let deployment = find_deployment(&state, id)?;
     require_active(deployment, "fail")?;
     let evaluation = evaluation_of_deployment(server, &state, deployment);
     let reverts = deployment.task_groups.values().any(|group| group.auto_revert);
-    let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
+    let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::Disabled };
     set_status(server, id, DeploymentStatus::Failed, "Deployment marked as failed", evaluation, rollback).await
 }
 
@@ -73,13 +73,13 @@ pub async fn promote(
     groups: Option<Vec<Text>>,
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
-    let deployment = find(&state, id)?;
+    let deployment = find_deployment(&state, id)?;
     require_active(deployment, "promote")?;
     if groups.as_ref().is_some_and(Vec::is_empty) {
         return Err(EndpointError::refused("no canaries to promote: set All, or name the task groups in Groups"));
     }
     let evaluation = evaluation_of_deployment(server, &state, deployment);
-    let eval_id = id_of(evaluation.as_ref());
+    let eval_id = eval_id_or_none(evaluation.as_ref());
     let command = DeploymentPromote { id, groups: groups.unwrap_or_default(), evaluation };
     let index = server.commit(Command::DeploymentPromote(command)).await?.index;
     Ok((index, response(index, eval_id)))
@@ -93,7 +93,7 @@ pub async fn unblock(
     id: DeploymentId,
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
-    let deployment = find(&state, id)?;
+    let deployment = find_deployment(&state, id)?;
     require_active(deployment, "unblock")?;
     if deployment.status != DeploymentStatus::Blocked {
         return Err(EndpointError::refused(format!(
@@ -101,7 +101,7 @@ pub async fn unblock(
             deployment.status
         )));
     }
-    set_status(server, id, DeploymentStatus::Successful, text::SUCCESSFUL, None, Rollback::NotWanted).await
+    set_status(server, id, DeploymentStatus::Successful, text::SUCCESSFUL, None, Rollback::Disabled).await
 }
 
 /// Sets the health of allocations manually. One unhealthy allocation fails the deployment.
@@ -115,30 +115,30 @@ pub async fn set_health(
     if healthy.is_empty() && unhealthy.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one healthy/unhealthy allocation ID"));
     }
-    let wanted_healthy: BTreeSet<_> = healthy.iter().collect();
-    if let Some(both) = unhealthy.iter().find(|id| wanted_healthy.contains(id)) {
+    let healthy_ids: BTreeSet<_> = healthy.iter().collect();
+    if let Some(duplicate) = unhealthy.iter().find(|id| healthy_ids.contains(id)) {
         return Err(EndpointError::bad_request(format!(
             "alloc {:?} is listed as both healthy and unhealthy",
-            both.to_string()
+            duplicate.to_string()
         )));
     }
     let state = server.state();
-    let deployment = find(&state, id)?;
+    let deployment = find_deployment(&state, id)?;
     require_active(deployment, "set health of allocations for a")?;
     for allocation in healthy.iter().chain(&unhealthy) {
-        let known = state.allocation(*allocation);
-        let known =
-            known.ok_or_else(|| EndpointError::not_found(format!("unknown alloc {:?}", allocation.to_string())))?;
-        if known.deployment_id != id {
+        let stored = state.allocation(*allocation);
+        let stored =
+            stored.ok_or_else(|| EndpointError::not_found(format!("unknown alloc {:?}", allocation.to_string())))?;
+        if stored.deployment_id != id {
             let text = format!("alloc {:?} is not part of deployment {:?}", allocation.to_string(), id.to_string());
             return Err(EndpointError::refused(text));
         }
     }
     let evaluation = evaluation_of_deployment(server, &state, deployment);
-    let eval_id = id_of(evaluation.as_ref());
+    let eval_id = eval_id_or_none(evaluation.as_ref());
     let mut groups = unhealthy.iter().filter_map(|id| deployment.task_groups.get(&state.allocation(*id)?.task_group));
     let rollback =
-        if groups.any(|group| group.auto_revert) { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
+        if groups.any(|group| group.auto_revert) { Rollback::plan(&state, deployment) } else { Rollback::Disabled };
     let update = (!unhealthy.is_empty()).then(|| DeploymentStatusUpdate {
         deployment_id: id,
         status: DeploymentStatus::Failed,
@@ -159,7 +159,7 @@ async fn set_status(
     evaluation: Option<Evaluation>,
     rollback: Rollback,
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
-    let eval_id = id_of(evaluation.as_ref());
+    let eval_id = eval_id_or_none(evaluation.as_ref());
     let update = DeploymentStatusUpdate { deployment_id: id, status, description: rollback.describe(description) };
     let reverted_job_version = rollback.version();
     let command = DeploymentStatusSet { update, evaluation, revert: rollback.into_command(server) };
@@ -167,7 +167,7 @@ async fn set_status(
     Ok((index, DeploymentUpdateResponse { reverted_job_version, ..response(index, eval_id) }))
 }
 
-fn id_of(evaluation: Option<&Evaluation>) -> EvaluationId {
+fn eval_id_or_none(evaluation: Option<&Evaluation>) -> EvaluationId {
     evaluation.map_or(EvaluationId::NONE, |evaluation| evaluation.id)
 }
 
@@ -180,13 +180,13 @@ fn response(index: u64, eval_id: EvaluationId) -> DeploymentUpdateResponse {
     }
 }
 
-fn find(state: &State, id: DeploymentId) -> EndpointResult<&Arc<Deployment>> {
+fn find_deployment(state: &State, id: DeploymentId) -> EndpointResult<&Arc<Deployment>> {
     state.deployment(id).ok_or_else(|| EndpointError::not_found("deployment not found"))
 }
 
-fn require_active(deployment: &Deployment, what: &str) -> EndpointResult<()> {
+fn require_active(deployment: &Deployment, action: &str) -> EndpointResult<()> {
     if deployment.status.is_active() {
         return Ok(());
     }
-    Err(EndpointError::refused(format!("can't {what} terminal deployment")))
+    Err(EndpointError::refused(format!("can't {action} terminal deployment")))
 }

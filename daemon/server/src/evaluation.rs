@@ -8,7 +8,7 @@ use nomadd_scheduler::feasible::is_in_scope;
 use nomadd_state::{JobKey, State, is_parent, job_is_finished};
 
 /// A new evaluation of a job. Indexes and times are set when it is applied.
-pub fn of_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
+pub fn for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
     Evaluation {
         id,
         namespace: job.namespace.clone(),
@@ -24,9 +24,9 @@ pub fn of_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
 
 /// A new evaluation for a job key. The job may have been purged, in which case the scheduler stops its remaining
 /// allocations.
-pub fn of_key(state: &State, key: &JobKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
+pub fn for_job_key(state: &State, key: &JobKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
     match state.job(&key.namespace, &key.id) {
-        Some(job) => of_job(job, trigger, id),
+        Some(job) => for_job(job, trigger, id),
         None => Evaluation {
             id,
             namespace: key.namespace.clone(),
@@ -40,31 +40,31 @@ pub fn of_key(state: &State, key: &JobKey, trigger: Trigger, id: EvaluationId) -
 }
 
 /// A new evaluation ID.
-pub fn id(seeds: &Seeds) -> EvaluationId {
+pub fn new_id(seeds: &Seeds) -> EvaluationId {
     EvaluationId::from_random(seeds.id())
 }
 
 /// Evaluations for all jobs affected by a node change: those with allocations on it, and the system jobs of its
 /// datacenter and pool.
-pub fn of_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
+pub fn for_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
     let mut evaluations = Vec::new();
     let mut seen = BTreeSet::new();
-    let make = |key: &JobKey| Evaluation {
+    let new_evaluation = |key: &JobKey| Evaluation {
         node_id: node.id,
         node_modify_index: node.modify_index,
-        ..of_key(state, key, Trigger::NodeUpdate, id(seeds))
+        ..for_job_key(state, key, Trigger::NodeUpdate, new_id(seeds))
     };
     for allocation in state.allocations_by_node(node.id).filter(|allocation| !allocation.client_status.is_terminal()) {
         let key = JobKey::new(&allocation.namespace, &allocation.job_id);
         if !seen.contains(&key) {
-            evaluations.push(make(&key));
+            evaluations.push(new_evaluation(&key));
             seen.insert(key);
         }
     }
     for job in state.jobs().filter(|job| runs_on_new_nodes(job) && is_in_scope(job, node)) {
         let key = JobKey::new(&job.namespace, &job.id);
         if !seen.contains(&key) {
-            evaluations.push(make(&key));
+            evaluations.push(new_evaluation(&key));
         }
     }
     evaluations
@@ -86,7 +86,7 @@ pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
         let mut evaluations = state.evaluations_by_job(&key.namespace, &key.id);
         !evaluations.any(|found| found.status == EvaluationStatus::Pending && found.wait_until == Time::default())
     });
-    keys.iter().map(|key| of_key(state, key, Trigger::NodeUpdate, id(seeds))).collect()
+    keys.iter().map(|key| for_job_key(state, key, Trigger::NodeUpdate, new_id(seeds))).collect()
 }
 
 /// The delayed replacement of an evaluation that reached the delivery limit.
@@ -130,7 +130,7 @@ mod tests {
         }
         let (datacenter, node_pool) = ("a".repeat(60).into(), "default".into());
         let node = Node { datacenter, node_pool, ..Node::default() };
-        let evaluations = of_node(&state, &node, &Seeds::from_seed(1));
+        let evaluations = for_node(&state, &node, &Seeds::from_seed(1));
         assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["agent"]);
     }
 

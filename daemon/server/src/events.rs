@@ -25,18 +25,18 @@ const JSON_CACHE_BATCHES: usize = 16;
 
 /// The events of one Raft index.
 #[derive(Debug)]
-struct Batch {
+struct EventBatch {
     index: u64,
     events: Arc<[Event]>,
     /// The JSON of each event, serialised on demand.
     json_cache: OnceLock<Box<[OnceLock<Box<str>>]>>,
     /// The estimated size of the events.
-    weight: usize,
+    size: usize,
 }
 
 /// Estimates the bytes that an event keeps alive once the state no longer shares them. Without this bound, a buffer
 /// full of purged jobs or long task histories would outweigh the rest of a small server.
-fn weight(event: &Event) -> usize {
+fn estimated_size(event: &Event) -> usize {
     match &event.payload {
         Some(Payload::Job(job)) => {
             let tasks: usize = job.task_groups.iter().map(|group| group.tasks.len()).sum();
@@ -57,11 +57,11 @@ fn weight(event: &Event) -> usize {
 
 #[derive(Debug, Default)]
 struct Buffer {
-    batches: VecDeque<Arc<Batch>>,
+    batches: VecDeque<Arc<EventBatch>>,
     /// The sequence number of the first buffered batch.
-    first: u64,
+    first_sequence: u64,
     /// The estimated size of the buffered events.
-    weight: usize,
+    size: usize,
 }
 
 /// The event buffer of this server. Clones share it.
@@ -69,12 +69,12 @@ struct Buffer {
 pub struct Events {
     buffer: Arc<Mutex<Buffer>>,
     /// The sequence number of the next batch.
-    next: Arc<watch::Sender<u64>>,
+    next_sequence: Arc<watch::Sender<u64>>,
 }
 
 impl Default for Events {
     fn default() -> Self {
-        Self { buffer: Arc::default(), next: Arc::new(watch::Sender::new(0)) }
+        Self { buffer: Arc::default(), next_sequence: Arc::new(watch::Sender::new(0)) }
     }
 }
 
@@ -88,7 +88,7 @@ struct TopicFilter {
 /// The events that a subscriber requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    wanted: Vec<TopicFilter>,
+    topic_filters: Vec<TopicFilter>,
     namespace: Option<String>,
 }
 
@@ -114,7 +114,7 @@ pub enum SubscriptionError {
 pub struct Subscription {
     events: Events,
     filter: Filter,
-    next: u64,
+    next_sequence: u64,
     index: u64,
     changed: watch::Receiver<u64>,
 }
@@ -123,18 +123,18 @@ impl Filter {
     /// Builds a filter from `TOPIC` and `TOPIC:KEY` strings and a namespace. `*` matches all, and so does an empty
     /// list.
     pub fn new<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> Self {
-        let any = |text: &str| Some(text.to_owned()).filter(|text| text != "*");
-        let mut wanted: Vec<TopicFilter> = topics
+        let unless_wildcard = |text: &str| Some(text.to_owned()).filter(|text| text != "*");
+        let mut topic_filters: Vec<TopicFilter> = topics
             .into_iter()
             .map(|text| {
                 let (topic, key) = text.split_once(':').unwrap_or((text, "*"));
-                TopicFilter { topic: any(topic), key: any(key) }
+                TopicFilter { topic: unless_wildcard(topic), key: unless_wildcard(key) }
             })
             .collect();
-        if wanted.is_empty() {
-            wanted.push(TopicFilter { topic: None, key: None });
+        if topic_filters.is_empty() {
+            topic_filters.push(TopicFilter { topic: None, key: None });
         }
-        Self { wanted, namespace: any(namespace) }
+        Self { topic_filters, namespace: unless_wildcard(namespace) }
     }
 
     fn matches(&self, event: &Event) -> bool {
@@ -147,10 +147,12 @@ impl Filter {
             return false;
         }
         let topic: Topic = event.topic();
-        self.wanted
+        self.topic_filters
             .iter()
-            .filter(|wanted| wanted.topic.as_deref().is_none_or(|wanted| wanted == topic.as_str()))
-            .any(|wanted| wanted.key.as_deref().is_none_or(|key| has_key(event, key)))
+            .filter(|topic_filter| {
+                topic_filter.topic.as_deref().is_none_or(|topic_filter| topic_filter == topic.as_str())
+            })
+            .any(|topic_filter| topic_filter.key.as_deref().is_none_or(|key| has_key(event, key)))
     }
 }
 
@@ -189,14 +191,14 @@ fn to_json(index: u64, event: &Event) -> serde_json::Result<String> {
         Some(Payload::Allocation(allocation)) => ("Allocation", serde_json::to_value(allocation)?),
         Some(Payload::Evaluation(evaluation)) => ("Evaluation", serde_json::to_value(evaluation)?),
         Some(Payload::Deployment(deployment)) => ("Deployment", serde_json::to_value(deployment)?),
-        Some(Payload::Service(instance)) => ("Service", serde_json::to_value(instance.registration())?),
+        Some(Payload::Service(instance)) => ("Service", serde_json::to_value(instance.to_registration())?),
         Some(Payload::Variable { meta, deleted }) => {
             payload.insert("Deleted".into(), (*deleted).into());
             ("Metadata", serde_json::to_value(meta)?)
         }
         Some(Payload::CsiVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
         Some(Payload::HostVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
-        Some(Payload::Acl(object)) => (object.name(), serde_json::to_value(object)?),
+        Some(Payload::Acl(object)) => (object.payload_key(), serde_json::to_value(object)?),
         None => ("Deleted", true.into()),
     };
     payload.insert(name.into(), json);
@@ -213,31 +215,33 @@ fn to_json(index: u64, event: &Event) -> serde_json::Result<String> {
     })
 }
 
-impl Batch {
+impl EventBatch {
     fn new(index: u64, events: Arc<[Event]>) -> Self {
-        let weight = events.iter().map(weight).sum();
-        Self { index, events, json_cache: OnceLock::new(), weight }
+        let size = events.iter().map(estimated_size).sum();
+        Self { index, events, json_cache: OnceLock::new(), size }
     }
 
     /// A copy of the batch without the cached JSON.
     fn without_json(&self) -> Self {
-        Self { index: self.index, events: Arc::clone(&self.events), json_cache: OnceLock::new(), weight: self.weight }
+        Self { index: self.index, events: Arc::clone(&self.events), json_cache: OnceLock::new(), size: self.size }
     }
 
     /// The JSON of an event, serialised at the first call.
-    fn json(&self, at: usize) -> &str {
+    fn json(&self, position: usize) -> &str {
         let json_cache = self.json_cache.get_or_init(|| self.events.iter().map(|_| OnceLock::new()).collect());
-        let (Some(slot), Some(event)) = (json_cache.get(at), self.events.get(at)) else { return "null" };
+        let (Some(slot), Some(event)) = (json_cache.get(position), self.events.get(position)) else { return "null" };
         // API types have only string keys, so serialising them cannot fail.
         slot.get_or_init(|| to_json(self.index, event).unwrap_or_else(|_| "null".to_owned()).into_boxed_str())
     }
 
     /// The line for a subscriber, without a newline; `None` if no event matches.
-    fn line(&self, filter: &Filter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
+    fn to_line(&self, filter: &Filter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
         let mut line = String::new();
-        for (at, _) in self.events.iter().enumerate().filter(|(_, event)| filter.matches(event) && is_visible(event)) {
+        for (position, _) in
+            self.events.iter().enumerate().filter(|(_, event)| filter.matches(event) && is_visible(event))
+        {
             line.push_str(if line.is_empty() { "{\"Events\":[" } else { "," });
-            line.push_str(self.json(at));
+            line.push_str(self.json(position));
         }
         if line.is_empty() {
             return None;
@@ -252,9 +256,9 @@ impl Events {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, applied: AppliedEntry) {
-        if applied.replaced {
-            self.forget();
+    fn ingest(&self, applied: AppliedEntry) {
+        if applied.state_replaced {
+            self.clear();
         }
         if !applied.events.is_empty() {
             self.push(applied.index, applied.events);
@@ -263,49 +267,55 @@ impl Events {
 
     /// Appends the events of one index.
     pub(crate) fn push(&self, index: u64, events: Arc<[Event]>) {
-        let batch = Batch::new(index, events);
+        let batch = EventBatch::new(index, events);
         // Evicted batches are dropped outside the lock.
         let mut evicted = Vec::new();
         let next = {
             let mut buffer = self.buffer();
-            buffer.weight += batch.weight;
+            buffer.size += batch.size;
             buffer.batches.push_back(Arc::new(batch));
-            if let Some(read) = buffer.batches.iter_mut().nth_back(JSON_CACHE_BATCHES)
-                && read.json_cache.get().is_some()
+            if let Some(aged) = buffer.batches.iter_mut().nth_back(JSON_CACHE_BATCHES)
+                && aged.json_cache.get().is_some()
             {
-                let uncached = Arc::new(read.without_json());
-                evicted.push(std::mem::replace(read, uncached));
+                let uncached = Arc::new(aged.without_json());
+                evicted.push(std::mem::replace(aged, uncached));
             }
-            while buffer.weight > MAX_BUFFER_BYTES && buffer.batches.len() > MIN_BATCHES {
+            while buffer.size > MAX_BUFFER_BYTES && buffer.batches.len() > MIN_BATCHES {
                 let Some(oldest) = buffer.batches.pop_front() else { break };
-                buffer.weight -= oldest.weight;
-                buffer.first += 1;
+                buffer.size -= oldest.size;
+                buffer.first_sequence += 1;
                 evicted.push(oldest);
             }
-            buffer.first + buffer.batches.len() as u64
+            buffer.first_sequence + buffer.batches.len() as u64
         };
-        self.next.send_replace(next);
+        self.next_sequence.send_replace(next);
     }
 
     /// Clears the buffer after events were missed or the state was replaced. Subscribers must resubscribe.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn clear(&self) {
         let next = {
             let mut buffer = self.buffer();
             // Skip one sequence number, so that every subscriber notices the gap.
-            buffer.first += buffer.batches.len() as u64 + 1;
+            buffer.first_sequence += buffer.batches.len() as u64 + 1;
             buffer.batches.clear();
-            buffer.weight = 0;
-            buffer.first
+            buffer.size = 0;
+            buffer.first_sequence
         };
-        self.next.send_replace(next);
+        self.next_sequence.send_replace(next);
     }
 
     /// Subscribes from an index. As in Nomad, 0 or an index older than the buffer starts at the oldest buffered event.
     pub fn subscribe(&self, filter: Filter, from: u64) -> Subscription {
-        let changed = self.next.subscribe();
+        let changed = self.next_sequence.subscribe();
         let buffer = self.buffer();
-        let before = buffer.batches.partition_point(|batch| batch.index < from) as u64;
-        Subscription { events: self.clone(), filter, next: buffer.first + before, index: from, changed }
+        let offset = buffer.batches.partition_point(|batch| batch.index < from) as u64;
+        Subscription {
+            events: self.clone(),
+            filter,
+            next_sequence: buffer.first_sequence + offset,
+            index: from,
+            changed,
+        }
     }
 }
 
@@ -313,19 +323,19 @@ impl Subscription {
     /// Waits for the next line of matching events: `{"Events":[…],"Index":N}`, without a newline.
     ///
     /// This method is cancel-safe.
-    pub async fn next(&mut self) -> Result<String, SubscriptionError> {
+    pub async fn next_sequence(&mut self) -> Result<String, SubscriptionError> {
         self.next_where(&|_| true).await
     }
 
-    /// [`Self::next`] with only the events that the subscriber may see.
+    /// [`Self::next_sequence`] with only the events that the subscriber may see.
     pub async fn next_where(
         &mut self,
         is_visible: &(dyn Fn(&Event) -> bool + Sync),
     ) -> Result<String, SubscriptionError> {
         loop {
             let seen = *self.changed.borrow_and_update();
-            while let Some(batch) = self.take()? {
-                if let Some(line) = batch.line(&self.filter, is_visible) {
+            while let Some(batch) = self.next_batch()? {
+                if let Some(line) = batch.to_line(&self.filter, is_visible) {
                     return Ok(line);
                 }
                 // Yield, so that a filter which matches few events does not block a thread.
@@ -337,18 +347,18 @@ impl Subscription {
         }
     }
 
-    fn take(&mut self) -> Result<Option<Arc<Batch>>, SubscriptionError> {
+    fn next_batch(&mut self) -> Result<Option<Arc<EventBatch>>, SubscriptionError> {
         let buffer = self.events.buffer();
-        let Some(at) = self.next.checked_sub(buffer.first) else {
+        let Some(position) = self.next_sequence.checked_sub(buffer.first_sequence) else {
             return Err(SubscriptionError::TooSlow { after: self.index });
         };
-        let at = usize::try_from(at).unwrap_or(usize::MAX);
+        let position = usize::try_from(position).unwrap_or(usize::MAX);
         // A subscriber that is far behind shares its position with no other, so its JSON is not cached.
-        let is_far_behind = at.saturating_add(JSON_CACHE_BATCHES) < buffer.batches.len();
-        let found = buffer.batches.get(at);
+        let is_far_behind = position.saturating_add(JSON_CACHE_BATCHES) < buffer.batches.len();
+        let found = buffer.batches.get(position);
         let found = found.map(|batch| if is_far_behind { Arc::new(batch.without_json()) } else { Arc::clone(batch) });
         if let Some(batch) = &found {
-            self.next += 1;
+            self.next_sequence += 1;
             self.index = batch.index;
         }
         Ok(found)
@@ -356,14 +366,14 @@ impl Subscription {
 }
 
 /// Fills the buffer from the log until Raft shuts down.
-pub(crate) async fn follow(server: Server) {
+pub(crate) async fn ingest_loop(server: Server) {
     let mut applied = server.raft().events();
     loop {
         match applied.recv().await {
-            Ok(batch) => server.events().take(batch),
+            Ok(batch) => server.events().ingest(batch),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "event stream lagged behind the Raft log; subscribers must resubscribe");
-                server.events().forget();
+                server.events().clear();
             }
             Err(broadcast::error::RecvError::Closed) => return,
         }

@@ -17,7 +17,7 @@ pub(crate) use claims::Claims;
 /// Returns the public keys. Vault rejects a JWKS without a usable key, so the first call waits for the RSA key. Without
 /// a leader it returns the keys that exist.
 pub async fn jwks(server: &Server) -> EndpointResult<Value> {
-    if let Err(error) = signing_key::wait(server).await {
+    if let Err(error) = signing_key::wait_until_ready(server).await {
         tracing::debug!(%error, "the JWKS is served without a key for workload identities");
     }
     Ok(keyring::jwks(server))
@@ -47,11 +47,11 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
     let allocation = allocation.ok_or_else(|| {
         EndpointError::new(403, format!("Permission denied: node {node_id} runs no live allocation {id}"))
     })?;
-    let claims = claims::of(server.config(), &state, allocation, &task, &name).ok_or_else(|| {
+    let claims = claims::for_task(server.config(), &state, allocation, &task, &name).ok_or_else(|| {
         EndpointError::not_found(format!("task {task:?} of allocation {id} has no identity {name:?}"))
     })?;
-    let (key_id, private) = signing_key::get(server).await?;
-    let claims = claims.issued(server.now(), server.runtime().seeds.id());
+    let (key_id, private) = signing_key::newest(server).await?;
+    let claims = claims.with_issue_time(server.now(), server.runtime().seeds.id());
     let signed = server.runtime().pool.run(move || signing::sign(&private, &key_id, &claims)).await;
     let signed = signed.map_err(|error| EndpointError::refused(error.to_string()))?;
     Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::refused(error.to_string()))?) })
@@ -60,5 +60,6 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
 /// Returns the claims of an identity signed by a key of this cluster. The caller must check its times and its
 /// allocation.
 pub(crate) fn verify(state: &State, token: &str) -> Option<Claims> {
-    signing_key::all(state).find_map(|key| signing::verify(&key.rsa_public_key.0, &signing_key::id(key), token))
+    signing_key::root_keys(state)
+        .find_map(|key| signing::verify(&key.rsa_public_key.0, &signing_key::key_id(key), token))
 }

@@ -31,7 +31,7 @@ use crate::evaluation;
 use crate::reschedule;
 use crate::server::Server;
 
-pub(crate) use dispatch::Dispatches;
+pub(crate) use dispatch::DispatchWriter;
 pub use dispatch::{MAX_PAYLOAD_BYTES, dispatch};
 pub use periodic::force_periodic;
 pub use plan::plan;
@@ -59,17 +59,17 @@ pub async fn register(
     } = request;
     let submitted = submitted.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
-    may_register(server, caller, &state)?;
+    check_registration_allowed(server, caller, &state)?;
     let admitted = admit::admit(server, &state, submitted, &namespace)
-        .map_err(|refused| EndpointError::refused(refused.to_string()))?;
+        .map_err(|error| EndpointError::refused(error.to_string()))?;
     let (mut job, mut warnings) = (admitted.job, admitted.warnings);
     if let Some(existing) = state.job(&job.namespace, &job.id) {
-        preserve(&mut job, existing, preserve_counts, preserve_resources);
+        preserve_from_existing(&mut job, existing, preserve_counts, preserve_resources);
     }
-    let inherited = if submission.is_none() { submission_of_stopped(&state, &job) } else { None };
+    let inherited = if submission.is_none() { inherited_submission(&state, &job) } else { None };
     assign_policy_ids(server, &mut job);
-    let submission = keep_submission(server, submission, &mut warnings).or(inherited);
-    let evaluation = evaluation_of(server, &job, Trigger::JobRegister, eval_priority);
+    let submission = filter_submission(server, submission, &mut warnings).or(inherited);
+    let evaluation = new_evaluation(server, &job, Trigger::JobRegister, eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
         job: Arc::new(job),
@@ -103,7 +103,7 @@ pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) 
     let submitted = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let (errors, warnings) = match admit::admit(server, &server.state(), submitted, &namespace) {
         Ok(admitted) => (Vec::new(), admitted.warnings),
-        Err(refused) => (refused.errors, refused.warnings),
+        Err(error) => (error.errors, error.warnings),
     };
     Ok(JobValidateResponse {
         driver_config_validated: true,
@@ -145,7 +145,7 @@ pub async fn deregister(
         };
         return Ok((index, JobDeregisterResponse::default()));
     };
-    let evaluation = evaluation_of(server, job, Trigger::JobDeregister, options.eval_priority);
+    let evaluation = new_evaluation(server, job, Trigger::JobDeregister, options.eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let command = JobDeregister {
         namespace: namespace.into(),
@@ -169,14 +169,14 @@ pub async fn evaluate(
     options: EvalOptions,
 ) -> EndpointResult<(u64, JobRegisterResponse)> {
     let state = server.state();
-    let job = find(&state, namespace, id)?;
+    let job = find_job(&state, namespace, id)?;
     if job.periodic.is_some() {
         return Err(EndpointError::refused("can't evaluate periodic job"));
     }
     if job.parameterized_job.is_some() && !job.dispatched {
         return Err(EndpointError::refused("can't evaluate parameterized job"));
     }
-    let evaluation = evaluation::of_job(job, Trigger::JobRegister, evaluation::id(&server.runtime().seeds));
+    let evaluation = evaluation::for_job(job, Trigger::JobRegister, evaluation::new_id(&server.runtime().seeds));
     let eval_id = evaluation.id;
     let force = DesiredTransition { force_reschedule: Some(true), ..DesiredTransition::default() };
     let transitions: Vec<_> = if options.force_reschedule {
@@ -184,7 +184,7 @@ pub async fn evaluate(
             !has_successor(allocation)
                 && !allocation.desired_status.is_terminal()
                 && allocation.client_status == nomadd_model::ClientStatus::Failed
-                && reschedule::group_of(&state, allocation).is_some_and(|group| group.reschedule_policy.is_some())
+                && reschedule::task_group(&state, allocation).is_some_and(|group| group.reschedule_policy.is_some())
         });
         failed.map(|failed| AllocationTransition { id: failed.id, transition: force.clone() }).collect()
     } else {
@@ -204,7 +204,8 @@ pub async fn evaluate(
 /// Marks a version as stable or not.
 pub async fn set_stable(server: &Server, _caller: &Caller, request: JobStabilityRequest) -> EndpointResult<u64> {
     let JobStabilityRequest { job_id, job_version, namespace, region: _, stable } = request;
-    let command = JobStability { namespace: or_default(namespace), id: job_id.into(), version: job_version, stable };
+    let command =
+        JobStability { namespace: namespace_or_default(namespace), id: job_id.into(), version: job_version, stable };
     Ok(server.commit(Command::JobStability(command)).await?.index)
 }
 
@@ -222,7 +223,7 @@ pub async fn tag_version(
         return Err(EndpointError::bad_request("missing tag name"));
     }
     let state = server.state();
-    let job = find(&state, namespace, id)?;
+    let job = find_job(&state, namespace, id)?;
     let tag = JobVersionTag {
         name: name.to_owned(),
         description: description.to_owned(),
@@ -248,7 +249,7 @@ pub async fn untag_version(
     name: &str,
 ) -> EndpointResult<u64> {
     let state = server.state();
-    find(&state, namespace, id)?;
+    find_job(&state, namespace, id)?;
     let tagged = state
         .job_versions(namespace, id)
         .find(|job| job.version_tag.as_ref().is_some_and(|tag| tag.name == name))
@@ -276,12 +277,12 @@ pub fn why(state: &State, job: &Job) -> Vec<serde_json::Value> {
         .collect()
 }
 
-pub(crate) fn find<'a>(state: &'a State, namespace: &str, id: &str) -> EndpointResult<&'a Arc<Job>> {
+pub(crate) fn find_job<'a>(state: &'a State, namespace: &str, id: &str) -> EndpointResult<&'a Arc<Job>> {
     state.job(namespace, id).ok_or_else(|| EndpointError::not_found("job not found"))
 }
 
 /// Enforces `reject_job_registration`. As in Nomad, a management token is exempt.
-pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> EndpointResult<()> {
+pub(crate) fn check_registration_allowed(server: &Server, caller: &Caller, state: &State) -> EndpointResult<()> {
     if state.scheduler_configuration().reject_job_registration && !caller.has_management_token(server) {
         return Err(EndpointError::new(
             403,
@@ -291,7 +292,7 @@ pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> E
     Ok(())
 }
 
-fn or_default(namespace: Text) -> Text {
+fn namespace_or_default(namespace: Text) -> Text {
     if namespace.is_empty() { "default".into() } else { namespace }
 }
 
@@ -303,11 +304,11 @@ fn job_modify_index(response: &Response, index: u64) -> u64 {
 }
 
 /// The evaluation for a registration or a stop. A periodic or parameterized job has none.
-fn evaluation_of(server: &Server, job: &Job, trigger: Trigger, priority: i64) -> Option<nomadd_model::Evaluation> {
+fn new_evaluation(server: &Server, job: &Job, trigger: Trigger, priority: i64) -> Option<nomadd_model::Evaluation> {
     if nomadd_state::is_parent(job) {
         return None;
     }
-    let mut eval = evaluation::of_job(job, trigger, evaluation::id(&server.runtime().seeds));
+    let mut eval = evaluation::for_job(job, trigger, evaluation::new_id(&server.runtime().seeds));
     if priority > 0 {
         eval.priority = priority;
     }
@@ -315,7 +316,7 @@ fn evaluation_of(server: &Server, job: &Job, trigger: Trigger, priority: i64) ->
 }
 
 /// Copies the existing job's group counts and task resources, as far as the caller asked to preserve them.
-fn preserve(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
+fn preserve_from_existing(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
     for group in &mut job.task_groups {
         let Some(old) = existing.group(&group.name) else { continue };
         if counts {
@@ -340,7 +341,7 @@ fn assign_policy_ids(server: &Server, job: &mut Job) {
 }
 
 /// The source of the current version, if `job` only starts or stops that version.
-fn submission_of_stopped(state: &State, job: &Job) -> Option<JobSubmission> {
+fn inherited_submission(state: &State, job: &Job) -> Option<JobSubmission> {
     let current = state.job(&job.namespace, &job.id).filter(|current| current.stop != job.stop)?;
     if specification_changed(current, &Job { stop: current.stop, ..job.clone() }) {
         return None;
@@ -348,7 +349,7 @@ fn submission_of_stopped(state: &State, job: &Job) -> Option<JobSubmission> {
     state.job_submission(&job.namespace, &job.id, current.version).map(|source| source.as_ref().clone())
 }
 
-fn keep_submission(
+fn filter_submission(
     server: &Server,
     submission: Option<JobSubmission>,
     warnings: &mut Vec<String>,

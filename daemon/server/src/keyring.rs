@@ -75,7 +75,7 @@ pub struct RootKeyReport {
     /// The key's public metadata.
     pub meta: RootKeyMeta,
     /// The reason why this server cannot decrypt the key, if it cannot.
-    pub lost: Option<&'static str>,
+    pub decrypt_error: Option<&'static str>,
 }
 
 /// The public keys, as `/.well-known/jwks.json` shows them.
@@ -95,42 +95,47 @@ pub fn jwks(server: &Server) -> Value {
             })
         })
         .collect();
-    keys.extend(signing_key::all(&state).filter_map(|key| signing::jwk(&key.rsa_public_key.0, &signing_key::id(key))));
+    keys.extend(
+        signing_key::root_keys(&state).filter_map(|key| signing::jwk(&key.rsa_public_key.0, &signing_key::key_id(key))),
+    );
     json!({ "keys": keys })
 }
 
 /// Lists all root keys, and marks those that this server cannot decrypt, for example after a restore on another server.
 pub fn list(server: &Server) -> Vec<RootKeyReport> {
     let state = server.state();
-    let report = |key: &RootKey| RootKeyReport { meta: key.meta.clone(), lost: open(server.keystore(), key).err() };
+    let report = |key: &RootKey| RootKeyReport {
+        meta: key.meta.clone(),
+        decrypt_error: unwrap_key(server.keystore(), key).err(),
+    };
     state.root_keys().map(|key| report(key)).collect()
 }
 
 /// Decrypts a root key. The error says why this server cannot.
-fn open(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> {
-    let wrapping = key.wrappings.iter().find(|wrapping| wrapping.server_id() == keystore.server_id());
+fn unwrap_key(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> {
+    let wrapping = key.wrapped_keys.iter().find(|wrapping| wrapping.server_id() == keystore.server_id());
     let Some(wrapping) = wrapping else {
         return Err(
             "what was signed or encrypted with it stays unreadable until a server that has it joins or it is imported",
         );
     };
     keystore
-        .open_wrapping(&key.meta.key_id, wrapping)
-        .and_then(|plain| rmp_serde::from_slice(&plain).ok())
+        .unwrap_key(&key.meta.key_id, wrapping)
+        .and_then(|plaintext| rmp_serde::from_slice(&plaintext).ok())
         .map(|parts| PrivateKey { parts })
         .ok_or("it was encrypted with a different keystore; restore this server's old keystore file")
 }
 
 /// Generates the first root key, or a new active key if this server cannot decrypt the current one.
-pub(crate) async fn ensure(server: &Server) -> EndpointResult<()> {
-    let _lock = server.peers().keyring.lock().await;
+pub(crate) async fn ensure_active_key(server: &Server) -> EndpointResult<()> {
+    let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
     for key in state.root_keys() {
-        if let Err(reason) = open(server.keystore(), key) {
+        if let Err(reason) = unwrap_key(server.keystore(), key) {
             tracing::error!("root key {} is lost: {reason}", key.meta.key_id);
         }
     }
-    if active(&state).is_some_and(|key| open(server.keystore(), key).is_ok()) {
+    if active_key(&state).is_some_and(|key| unwrap_key(server.keystore(), key).is_ok()) {
         return Ok(());
     }
     let key = generate(server)?;
@@ -139,22 +144,22 @@ pub(crate) async fn ensure(server: &Server) -> EndpointResult<()> {
 }
 
 /// A secret for one purpose that all servers share. It changes when the root key is rotated.
-pub(crate) fn derive(server: &Server, purpose: &[u8]) -> Option<[u8; 32]> {
-    let key = open(server.keystore(), active(&server.state())?).ok()?;
+pub(crate) fn derive_secret(server: &Server, purpose: &[u8]) -> Option<[u8; 32]> {
+    let key = unwrap_key(server.keystore(), active_key(&server.state())?).ok()?;
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.parts.encryption.0), purpose).as_ref().try_into().ok()
 }
 
-fn active(state: &State) -> Option<&RootKey> {
+fn active_key(state: &State) -> Option<&RootKey> {
     state.root_keys().find(|key| key.meta.state == ACTIVE).map(AsRef::as_ref)
 }
 
 fn generate(server: &Server) -> EndpointResult<RootKey> {
-    let failed = |what: &str| EndpointError::refused(format!("the system's random source failed while {what}"));
+    let random_error = |step: &str| EndpointError::refused(format!("the system's random source failed while {step}"));
     let random = SystemRandom::new();
-    let signing = Ed25519KeyPair::generate_pkcs8(&random).map_err(|_| failed("generating a signing key"))?;
-    let pair = Ed25519KeyPair::from_pkcs8(signing.as_ref()).map_err(|_| failed("reading a signing key"))?;
+    let signing = Ed25519KeyPair::generate_pkcs8(&random).map_err(|_| random_error("generating a signing key"))?;
+    let pair = Ed25519KeyPair::from_pkcs8(signing.as_ref()).map_err(|_| random_error("reading a signing key"))?;
     let mut encryption = vec![0; 32];
-    random.fill(&mut encryption).map_err(|_| failed("generating an encryption key"))?;
+    random.fill(&mut encryption).map_err(|_| random_error("generating an encryption key"))?;
     // The ID is public, so it comes from the runtime's seeds like all IDs, which keeps simulations deterministic.
     let id = KeyId::from_random(server.runtime().seeds.id());
     let parts = PrivateParts { signing: Bytes(signing.as_ref().to_vec()), encryption: Bytes(encryption) };
@@ -170,18 +175,18 @@ fn generate(server: &Server) -> EndpointResult<RootKey> {
         public_key: Bytes(pair.public_key().as_ref().to_vec()),
         ..RootKey::default()
     };
-    with_own_wrapping(server, key, &PrivateKey { parts })
+    with_local_wrapping(server, key, &PrivateKey { parts })
 }
 
 /// Adds this server's wrapping (the private part, encrypted with its keystore) to a key, replacing one that it cannot
 /// decrypt.
-fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> EndpointResult<RootKey> {
+fn with_local_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> EndpointResult<RootKey> {
     let keystore = server.keystore();
     let wrapping = keystore.wrap(&key.meta.key_id, private.encode()?);
     let wrapping =
         wrapping.ok_or_else(|| EndpointError::refused("the system's random source failed while encrypting a key"))?;
-    key.wrappings.retain(|wrapping| wrapping.server_id() != keystore.server_id());
-    key.wrappings.push(wrapping);
+    key.wrapped_keys.retain(|wrapping| wrapping.server_id() != keystore.server_id());
+    key.wrapped_keys.push(wrapping);
     Ok(key)
 }
 
@@ -198,7 +203,7 @@ fn ciphertext_counts(state: &State) -> BTreeMap<KeyId, usize> {
 #[doc(hidden)]
 pub fn secrets_for_test(server: &Server) -> Vec<Vec<u8>> {
     let state = server.state();
-    let opened = state.root_keys().filter_map(|key| open(server.keystore(), key).ok());
+    let opened = state.root_keys().filter_map(|key| unwrap_key(server.keystore(), key).ok());
     opened
         .flat_map(|PrivateKey { parts: PrivateParts { signing, encryption } }| {
             // The seed of an Ed25519 key starts at byte 16 of its PKCS #8 form.

@@ -11,7 +11,7 @@ use crate::server::Server;
 
 /// Reads one entry.
 pub fn read(server: &Server, state: &State, key: &str) -> EndpointResult<Option<KvEntry>> {
-    state.kv(key).map(|stored| decrypted(server, state, stored)).transpose()
+    state.kv(key).map(|stored| decrypt_entry(server, state, stored)).transpose()
 }
 
 /// Reads the entries whose key starts with a prefix and is visible, in order.
@@ -22,12 +22,12 @@ pub fn list(
     visible: impl Fn(&str) -> bool,
 ) -> EndpointResult<Vec<KvEntry>> {
     let found = state.kv_by_prefix(prefix).filter(|stored| visible(&stored.key));
-    found.map(|stored| decrypted(server, state, stored)).collect()
+    found.map(|stored| decrypt_entry(server, state, stored)).collect()
 }
 
 /// Applies a write. The flag is false if its check-and-set index did not match.
 pub async fn write(server: &Server, write: KvWrite) -> EndpointResult<(u64, bool)> {
-    check(&write)?;
+    validate(&write)?;
     let KvWrite { operation, key, flags, value, cas: check_index } = write;
     let command = match operation {
         KvOperation::Set => {
@@ -45,7 +45,7 @@ pub async fn write(server: &Server, write: KvWrite) -> EndpointResult<(u64, bool
     }
 }
 
-fn check(write: &KvWrite) -> EndpointResult<()> {
+fn validate(write: &KvWrite) -> EndpointResult<()> {
     let KvWrite { operation, key, value, cas, .. } = write;
     let size = value.0.0.len();
     let problem = match operation {
@@ -65,7 +65,7 @@ fn check(write: &KvWrite) -> EndpointResult<()> {
     Err(EndpointError::bad_request(problem))
 }
 
-fn decrypted(server: &Server, state: &State, stored: &StoredKv) -> EndpointResult<KvEntry> {
+fn decrypt_entry(server: &Server, state: &State, stored: &StoredKv) -> EndpointResult<KvEntry> {
     let StoredKv { key, flags, value, create_index, modify_index } = stored;
     Ok(KvEntry {
         lock_index: 0,

@@ -17,7 +17,7 @@ use nomadd_model::{Duration, Time};
 
 use crate::server::Server;
 
-pub(crate) use deployments::evaluation_of as evaluation_of_deployment;
+pub(crate) use deployments::new_evaluation as evaluation_of_deployment;
 pub(crate) use enqueue::unblock_all;
 pub(crate) use gc::{AgePolicy, collect};
 pub(crate) use lifecycle::{follow_leadership, rebuild_after_restore};

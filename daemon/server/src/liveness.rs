@@ -12,13 +12,13 @@ use nomadd_model::{
     Allocation, ClientStatus, DesiredStatus, DisconnectRules, Duration, Node, NodeEvent, NodeId, NodeStatus, TaskGroup,
     Time,
 };
-use nomadd_rpc::AGENT_STOPS;
+use nomadd_rpc::AGENT_STOPPING_EVENT;
 use nomadd_state::State;
 
 use crate::config::HeartbeatConfig;
 use crate::reschedule;
 pub use outage::OutageTracker;
-pub use suspects::{Contact, ProbeResult, Report, Suspects};
+pub use suspects::{PeerContact, ProbeResult, SuspectReason, Suspects};
 
 /// The message of the node event for a missed heartbeat.
 pub const HEARTBEAT_MISSED: &str = "Node heartbeat missed";
@@ -33,8 +33,8 @@ const MAX_FLAP_HOLD: Duration = Duration::from_secs(300);
 /// The heartbeat deadlines of all nodes, and the suspect nodes.
 #[derive(Debug, Default)]
 pub struct Liveness {
-    due: BTreeMap<NodeId, Time>,
-    order: BTreeSet<(Time, NodeId)>,
+    deadlines: BTreeMap<NodeId, Time>,
+    by_deadline: BTreeSet<(Time, NodeId)>,
     /// The time of each down node's first heartbeat after it went down.
     reconnected_at: BTreeMap<NodeId, Time>,
     suspects: Suspects,
@@ -44,8 +44,8 @@ impl Liveness {
     /// Gives the failover TTL to every node that is not down and has no deadline yet. A new leader calls this.
     pub fn restore(&mut self, state: &State, config: &HeartbeatConfig, now: Time) {
         for node in state.nodes().filter(|node| node.status != NodeStatus::Down) {
-            if !self.due.contains_key(&node.id) {
-                self.set(node.id, now.plus(config.failover_ttl));
+            if !self.deadlines.contains_key(&node.id) {
+                self.set_deadline(node.id, now.plus(config.failover_ttl));
             }
         }
     }
@@ -58,7 +58,7 @@ impl Liveness {
     /// Records a heartbeat and returns the node's next TTL. `jitter` is between 0 and 1.
     pub fn record_heartbeat(&mut self, id: NodeId, config: &HeartbeatConfig, jitter: f64, now: Time) -> Duration {
         let ttl = self.ttl(config, jitter);
-        self.set(id, now.plus(ttl).plus(config.grace));
+        self.set_deadline(id, now.plus(ttl).plus(config.grace));
         self.suspects.clear_suspicion(id);
         ttl
     }
@@ -69,24 +69,24 @@ impl Liveness {
     }
 
     /// Postpones every deadline after this process was stalled and could not receive heartbeats.
-    pub fn postpone_deadlines(&mut self, by: Duration) {
-        for (id, due) in std::mem::take(&mut self.due) {
-            self.due.insert(id, due.plus(by));
+    pub fn postpone_deadlines(&mut self, delay: Duration) {
+        for (id, deadline) in std::mem::take(&mut self.deadlines) {
+            self.deadlines.insert(id, deadline.plus(delay));
         }
-        self.order = self.due.iter().map(|(id, due)| (*due, *id)).collect();
-        self.reconnected_at.values_mut().for_each(|since| *since = since.plus(by));
-        self.suspects.postpone_deadlines(by);
+        self.by_deadline = self.deadlines.iter().map(|(id, deadline)| (*deadline, *id)).collect();
+        self.reconnected_at.values_mut().for_each(|since| *since = since.plus(delay));
+        self.suspects.postpone_deadlines(delay);
     }
 
     /// Sets a node's deadline relative to `now`.
-    pub fn extend_deadline(&mut self, id: NodeId, span: Duration, now: Time) {
-        self.set(id, now.plus(span));
+    pub fn extend_deadline(&mut self, id: NodeId, duration: Duration, now: Time) {
+        self.set_deadline(id, now.plus(duration));
     }
 
     /// Stops tracking a node that was removed or is down.
     pub fn forget(&mut self, id: NodeId) {
-        if let Some(due) = self.due.remove(&id) {
-            self.order.remove(&(due, id));
+        if let Some(deadline) = self.deadlines.remove(&id) {
+            self.by_deadline.remove(&(deadline, id));
         }
         self.reconnected_at.remove(&id);
         self.suspects.clear_suspicion(id);
@@ -99,59 +99,59 @@ impl Liveness {
 
     /// Removes and returns the nodes whose heartbeat deadline has passed.
     pub fn take_expired(&mut self, now: Time) -> Vec<NodeId> {
-        let mut silent = Vec::new();
-        while let Some(&(due, id)) = self.order.first() {
-            if due > now {
+        let mut expired = Vec::new();
+        while let Some(&(deadline, id)) = self.by_deadline.first() {
+            if deadline > now {
                 break;
             }
-            self.order.pop_first();
-            self.due.remove(&id);
+            self.by_deadline.pop_first();
+            self.deadlines.remove(&id);
             self.reconnected_at.remove(&id);
-            silent.push(id);
+            expired.push(id);
         }
-        silent
+        expired
     }
 
     /// The earliest heartbeat deadline.
-    pub fn next_due(&self) -> Option<Time> {
-        self.order.first().map(|(due, _)| *due)
+    pub fn next_deadline(&self) -> Option<Time> {
+        self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
     /// Whether a node has a heartbeat deadline.
     pub fn has_deadline(&self, id: NodeId) -> bool {
-        self.due.contains_key(&id)
+        self.deadlines.contains_key(&id)
     }
 
     /// The number of nodes with a heartbeat deadline.
-    pub fn active(&self) -> usize {
-        self.due.len()
+    pub fn active_count(&self) -> usize {
+        self.deadlines.len()
     }
 
     /// The TTL grows with the number of nodes, and jitter keeps heartbeats from arriving together.
     fn ttl(&self, config: &HeartbeatConfig, jitter: f64) -> Duration {
-        let nodes = self.due.len() as f64;
+        let nodes = self.deadlines.len() as f64;
         let spread = if config.max_per_second > 0.0 { nodes / config.max_per_second } else { 0.0 };
         let base = config.min_ttl.0.max((spread * 1e9) as i64);
         Duration(base.saturating_add((base as f64 * jitter.clamp(0.0, 1.0)) as i64))
     }
 
-    fn set(&mut self, id: NodeId, due: Time) {
-        if let Some(old) = self.due.insert(id, due) {
-            self.order.remove(&(old, id));
+    fn set_deadline(&mut self, id: NodeId, deadline: Time) {
+        if let Some(old) = self.deadlines.insert(id, deadline) {
+            self.by_deadline.remove(&(old, id));
         }
-        self.order.insert((due, id));
+        self.by_deadline.insert((deadline, id));
     }
 }
 
 /// How much longer a flapping node stays down although it sends heartbeats again.
-pub fn flap_hold(node: &Node, now: Time) -> Option<Duration> {
+pub fn flap_hold_down(node: &Node, now: Time) -> Option<Duration> {
     let down_times: Vec<Time> =
         node.events.iter().filter(|event| event.message == HEARTBEAT_MISSED).map(|event| event.timestamp).collect();
-    let last = *down_times.last()?;
-    let recent_failures = down_times.iter().filter(|at| at.plus(FLAP_WINDOW) > last).count();
+    let last_failure = *down_times.last()?;
+    let recent_failures = down_times.iter().filter(|down_time| down_time.plus(FLAP_WINDOW) > last_failure).count();
     let doublings = u32::try_from(recent_failures.checked_sub(2)?).unwrap_or(u32::MAX).min(16);
     let hold = Duration(MIN_FLAP_HOLD.0.saturating_mul(1 << doublings)).min(MAX_FLAP_HOLD);
-    let remaining = last.plus(hold).since(now);
+    let remaining = last_failure.plus(hold).since(now);
     // More than the maximum remains only if the clock was stepped back, and then the time since the failure is unknown.
     (remaining.0 > 0 && remaining <= MAX_FLAP_HOLD).then_some(remaining)
 }
@@ -159,22 +159,22 @@ pub fn flap_hold(node: &Node, now: Time) -> Option<Duration> {
 /// How long to wait for a node whose agent may be restarting: the heartbeat grace, plus the minimum TTL after an
 /// announced shutdown.
 pub fn grace_period(node: &Node, config: &HeartbeatConfig, now: Time) -> Duration {
-    let announced = node.events.iter().rev().find(|event| event.message == AGENT_STOPS);
-    announced
+    let announcement = node.events.iter().rev().find(|event| event.message == AGENT_STOPPING_EVENT);
+    announcement
         .and_then(|event| remaining_shutdown_grace(event, config, now))
         .map_or(config.grace, |remaining| remaining.max(config.grace))
 }
 
 /// Whether a node's agent announced its shutdown so recently that missed heartbeats are expected.
-pub fn is_announced(node: &Node, config: &HeartbeatConfig, now: Time) -> bool {
-    let last = node.events.last().filter(|event| event.message == AGENT_STOPS);
+pub fn has_announced_shutdown(node: &Node, config: &HeartbeatConfig, now: Time) -> bool {
+    let last = node.events.last().filter(|event| event.message == AGENT_STOPPING_EVENT);
     last.is_some_and(|event| remaining_shutdown_grace(event, config, now).is_some())
 }
 
 /// How much longer an agent that announced its shutdown may be unresponsive.
-fn remaining_shutdown_grace(announced: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
+fn remaining_shutdown_grace(announcement: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
     let full_grace = Duration(config.min_ttl.0.saturating_add(config.grace.0));
-    let remaining = announced.timestamp.plus(full_grace).since(now);
+    let remaining = announcement.timestamp.plus(full_grace).since(now);
     // The clocks of two leaders differ slightly. A much larger remainder means that the clock was stepped back, and
     // then the time of the shutdown is unknown.
     (remaining.0 > 0 && remaining.0 <= full_grace.0.saturating_mul(2)).then(|| remaining.min(full_grace))
@@ -182,12 +182,12 @@ fn remaining_shutdown_grace(announced: &NodeEvent, config: &HeartbeatConfig, now
 
 /// The disconnect rules of the job version that an allocation runs, which its client also follows.
 pub fn disconnect_rules(state: &State, allocation: &Allocation) -> DisconnectRules {
-    reschedule::group_of(state, allocation).map(TaskGroup::disconnect_rules).unwrap_or_default()
+    reschedule::task_group(state, allocation).map(TaskGroup::disconnect_rules).unwrap_or_default()
 }
 
 /// The status for an unresponsive node: `disconnected` while one of its allocations is within its `lost_after`,
 /// otherwise `down`.
-pub fn status_of_silent(state: &State, id: NodeId, now: Time) -> NodeStatus {
+pub fn unresponsive_status(state: &State, id: NodeId, now: Time) -> NodeStatus {
     let is_within_lost_after = state.allocations_by_node(id).any(|allocation| {
         if allocation.desired_status != DesiredStatus::Run || allocation.client_status.is_terminal() {
             return false;
@@ -219,11 +219,11 @@ mod tests {
         let mut liveness = Liveness::default();
         assert_eq!(liveness.record_heartbeat(A, &config, 0.0, at(100)), Duration::from_secs(10));
         liveness.record_heartbeat(B, &config, 0.0, at(105));
-        assert_eq!(liveness.next_due(), Some(at(120)));
+        assert_eq!(liveness.next_deadline(), Some(at(120)));
         assert_eq!(liveness.take_expired(at(119)), []);
         assert_eq!(liveness.take_expired(at(120)), [A]);
         assert_eq!(liveness.take_expired(at(121)), []);
-        assert_eq!(liveness.active(), 1);
+        assert_eq!(liveness.active_count(), 1);
     }
 
     #[test]
@@ -231,11 +231,11 @@ mod tests {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
         liveness.record_heartbeat(A, &config, 0.5, at(100));
-        assert_eq!(liveness.next_due(), Some(at(125)), "10 s TTL + 5 s jitter + 10 s grace");
+        assert_eq!(liveness.next_deadline(), Some(at(125)), "10 s TTL + 5 s jitter + 10 s grace");
         liveness.record_heartbeat(A, &config, 0.0, at(110));
-        assert_eq!(liveness.next_due(), Some(at(130)));
+        assert_eq!(liveness.next_deadline(), Some(at(130)));
         liveness.forget(A);
-        assert_eq!((liveness.next_due(), liveness.active()), (None, 0));
+        assert_eq!((liveness.next_deadline(), liveness.active_count()), (None, 0));
     }
 
     #[test]
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_flaps_is_held_back_each_time_longer() {
+    fn the_hold_down_of_a_flapping_node_doubles_with_each_failure() {
         let down = |seconds| NodeEvent {
             message: HEARTBEAT_MISSED.to_owned(),
             timestamp: at(seconds),
@@ -274,7 +274,7 @@ mod tests {
         };
         let check = |down_times: &[i64], now: i64, remaining: Option<i64>| {
             assert_eq!(
-                flap_hold(&node_with(down_times), at(now)),
+                flap_hold_down(&node_with(down_times), at(now)),
                 remaining.map(Duration::from_secs),
                 "{down_times:?} at {now}"
             );
@@ -292,16 +292,17 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_stop_is_waited_for() {
+    fn an_announced_shutdown_extends_the_grace_period() {
         let config = HeartbeatConfig::default();
-        let stops = NodeEvent { message: AGENT_STOPS.to_owned(), timestamp: at(100), ..NodeEvent::default() };
-        let node = Node { events: vec![stops.into()], ..Node::default() };
-        assert!(is_announced(&node, &config, at(119)) && !is_announced(&node, &config, at(120)));
+        let shutdown =
+            NodeEvent { message: AGENT_STOPPING_EVENT.to_owned(), timestamp: at(100), ..NodeEvent::default() };
+        let node = Node { events: vec![shutdown.into()], ..Node::default() };
+        assert!(has_announced_shutdown(&node, &config, at(119)) && !has_announced_shutdown(&node, &config, at(120)));
         assert_eq!(grace_period(&node, &config, at(105)), Duration::from_secs(15));
         assert_eq!(grace_period(&node, &config, at(500)), config.grace);
         assert_eq!(grace_period(&Node::default(), &config, at(500)), config.grace);
         // The next leader's clock is slightly behind, or was stepped back a long way.
-        assert!(is_announced(&node, &config, at(97)) && !is_announced(&node, &config, at(40)));
+        assert!(has_announced_shutdown(&node, &config, at(97)) && !has_announced_shutdown(&node, &config, at(40)));
         assert_eq!(grace_period(&node, &config, at(97)), Duration::from_secs(20));
         assert_eq!(grace_period(&node, &config, at(40)), config.grace);
     }

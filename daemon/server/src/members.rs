@@ -26,20 +26,20 @@ pub enum KeyringChange {
 
 /// The combined responses of the servers to a keyring request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keys {
+pub struct KeyringResponse {
     /// Error messages by server.
     pub messages: BTreeMap<String, String>,
     /// The number of servers that have each key, by the key in base64.
-    pub keys: BTreeMap<String, usize>,
+    pub list_keys: BTreeMap<String, usize>,
     /// The number of servers that encrypt with each key.
     pub primary: BTreeMap<String, usize>,
     /// The number of servers.
-    pub nodes: usize,
+    pub server_count: usize,
 }
 
 fn gossip(server: &Server) -> EndpointResult<&Gossip> {
-    let none = || EndpointError::refused("this agent has no gossip, because it runs with -dev");
-    server.cluster().map(super::cluster::Cluster::gossip).ok_or_else(none)
+    let no_gossip = || EndpointError::refused("this agent has no gossip, because it runs with -dev");
+    server.cluster().map(super::cluster::Cluster::gossip).ok_or_else(no_gossip)
 }
 
 /// Lists the servers in gossip; `None` if this agent has no gossip.
@@ -76,7 +76,7 @@ pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> En
     };
     let errors: Vec<String> = report.errors.into_iter().map(|(_, error)| error.to_string()).collect();
     if let Some(cluster) = server.cluster() {
-        cluster.note_join_failure(errors.first().cloned());
+        cluster.record_join_failure(errors.first().cloned());
     }
     Ok((report.joined, errors))
 }
@@ -86,20 +86,25 @@ pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> En
 pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: bool) -> EndpointResult<()> {
     let gossip = gossip(server)?;
     let region = &server.config().region;
-    let full = format!("{name}.{region}");
-    let known = gossip.members().into_iter().find(|member| *member.name == *name || *member.name == *full);
-    let Some(member) = known else { return Ok(()) };
+    let qualified_name = format!("{name}.{region}");
+    let found = gossip.members().into_iter().find(|member| *member.name == *name || *member.name == *qualified_name);
+    let Some(member) = found else { return Ok(()) };
     let prune = if prune { Prune::Remove } else { Prune::Keep };
     gossip.force_leave(&member.name, prune).await.map_err(|error| EndpointError::bad_request(error.to_string()))
 }
 
 /// Lists the gossip keys of all servers.
-pub async fn keys(server: &Server, _caller: &Caller) -> EndpointResult<Keys> {
+pub async fn list_keys(server: &Server, _caller: &Caller) -> EndpointResult<KeyringResponse> {
     keys_from_report(gossip(server)?.keyring_list().await)
 }
 
 /// Changes the gossip keyring on every server.
-pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChange, key: &str) -> EndpointResult<Keys> {
+pub async fn change_keys(
+    server: &Server,
+    _caller: &Caller,
+    change: KeyringChange,
+    key: &str,
+) -> EndpointResult<KeyringResponse> {
     let gossip = gossip(server)?;
     GossipKey::from_base64(key).map_err(|error| EndpointError::bad_request(error.to_string()))?;
     let report = match change {
@@ -112,20 +117,20 @@ pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChang
         Some((name, reason)) => Err(EndpointError::refused(format!(
             "{} of {} servers failed; {name}: {reason}",
             keys.messages.len(),
-            keys.nodes
+            keys.server_count
         ))),
         None => Ok(keys),
     }
 }
 
-fn keys_from_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<Keys> {
+fn keys_from_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<KeyringResponse> {
     let report = report.map_err(|error| EndpointError::refused(error.to_string()))?;
     let encode =
         |keys: BTreeMap<GossipKey, usize>| keys.into_iter().map(|(key, count)| (key.to_base64(), count)).collect();
-    Ok(Keys {
+    Ok(KeyringResponse {
         messages: report.errors.into_iter().map(|(name, text)| (name.to_string(), text)).collect(),
-        keys: encode(report.keys),
+        list_keys: encode(report.keys),
         primary: encode(report.primary),
-        nodes: report.nodes,
+        server_count: report.nodes,
     })
 }

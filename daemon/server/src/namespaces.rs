@@ -12,7 +12,7 @@ use crate::server::Server;
 const MAX_EXTRA_CLAIM_BYTES: usize = 8 << 10;
 
 /// The longest description of a namespace or node pool, in bytes.
-pub(crate) const MAX_DESCRIPTION: usize = 256;
+pub(crate) const MAX_DESCRIPTION_BYTES: usize = 256;
 
 /// Writes namespaces; returns the index.
 pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace>) -> EndpointResult<u64> {
@@ -20,7 +20,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace
         return Err(EndpointError::bad_request("must specify at least one namespace"));
     }
     for namespace in &namespaces {
-        let problems = problems(namespace);
+        let problems = validate(namespace);
         if !problems.is_empty() {
             let text = nomadd_admission::error_text(&problems);
             return Err(EndpointError::refused(format!("Invalid namespace {:?}: {text}", namespace.name)));
@@ -44,7 +44,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
         if state.namespace(name).is_none() {
             return Err(EndpointError::refused(format!("namespace {name:?} not found")));
         }
-        let in_region = |what: &str| format!("namespace {name:?} has {what} in regions: [{region}]");
+        let in_region = |objects: &str| format!("namespace {name:?} has {objects} in regions: [{region}]");
         if has_jobs(&state, name) {
             problems.push(in_region("non-terminal jobs"));
         }
@@ -59,7 +59,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
 }
 
 fn has_jobs(state: &State, namespace: &str) -> bool {
-    state.jobs_in(namespace).any(|job| job.status != nomadd_model::JobStatus::Dead)
+    state.jobs_in_namespace(namespace).any(|job| job.status != nomadd_model::JobStatus::Dead)
 }
 
 fn has_allocations(state: &State, namespace: &str) -> bool {
@@ -68,11 +68,11 @@ fn has_allocations(state: &State, namespace: &str) -> bool {
 }
 
 /// Whether a namespace name is valid: at most 128 letters, digits and dashes.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     (1..=128).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-fn problems(namespace: &Namespace) -> Vec<String> {
+fn validate(namespace: &Namespace) -> Vec<String> {
     let Namespace {
         // Capabilities are enforced at job admission; driver and network mode names are not known here.
         capabilities: _,
@@ -89,15 +89,15 @@ fn problems(namespace: &Namespace) -> Vec<String> {
         vault_configuration,
     } = namespace;
     let mut problems = Vec::new();
-    if !is_name(name) {
+    if !is_valid_name(name) {
         problems.push(format!("invalid name {name:?}. Must match regex ^[a-zA-Z0-9-]{{1,128}}$"));
     }
-    if description.len() > MAX_DESCRIPTION {
-        problems.push(format!("description longer than {MAX_DESCRIPTION}"));
+    if description.len() > MAX_DESCRIPTION_BYTES {
+        problems.push(format!("description longer than {MAX_DESCRIPTION_BYTES}"));
     }
     if let Some(pools) = node_pool_configuration {
         let named = [&pools.default].into_iter().filter(|name| !name.is_empty());
-        for pool in named.filter(|name| !crate::node_pools::is_name(name)) {
+        for pool in named.filter(|name| !crate::node_pools::is_valid_name(name)) {
             problems.push(format!("invalid node pool configuration: invalid default node pool name {pool:?}"));
         }
         if pools.allowed.is_some() && !pools.denied.is_empty() {
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn unsupported_settings_are_rejected_by_name() {
         let valid = Namespace { name: "team-a".into(), ..Namespace::default() };
-        assert_eq!(problems(&valid), [] as [String; 0]);
+        assert_eq!(validate(&valid), [] as [String; 0]);
         let pools = |default: &str, allowed: Option<&[&str]>, denied: &[&str]| Namespace {
             node_pool_configuration: Some(NamespaceNodePoolConfiguration {
                 default: default.into(),
@@ -141,8 +141,8 @@ mod tests {
             }),
             ..valid.clone()
         };
-        assert_eq!(problems(&pools("gpu", Some(&["arm*"]), &[])), [] as [String; 0]);
-        for (wrong, word) in [
+        assert_eq!(validate(&pools("gpu", Some(&["arm*"]), &[])), [] as [String; 0]);
+        for (invalid, expected) in [
             (Namespace { name: "bad name".into(), ..valid.clone() }, "Must match regex"),
             (Namespace { name: "a".repeat(129), ..valid.clone() }, "Must match regex"),
             (Namespace { description: "d".repeat(257), ..valid.clone() }, "longer than 256"),
@@ -151,8 +151,8 @@ mod tests {
             (pools("gpu", None, &["g*"]), "\"gpu\" is denied"),
             (pools("bad pool", None, &[]), "\"bad pool\""),
         ] {
-            let found = problems(&wrong);
-            assert!(found.len() == 1 && found[0].contains(word), "{found:?} / {word}");
+            let found = validate(&invalid);
+            assert!(found.len() == 1 && found[0].contains(expected), "{found:?} / {expected}");
         }
     }
 }

@@ -6,11 +6,11 @@ use nomadd_state::{Command, NodePoolDelete, NodePoolUpsert, State};
 
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
-use crate::namespaces::MAX_DESCRIPTION;
+use crate::namespaces::MAX_DESCRIPTION_BYTES;
 use crate::server::Server;
 
 /// The default TTL of the identities of a pool's nodes.
-const IDENTITY_TTL: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_IDENTITY_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Writes node pools; returns the index.
 pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>) -> EndpointResult<u64> {
@@ -18,7 +18,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>)
         return Err(EndpointError::bad_request("must specify at least one node pool"));
     }
     for pool in &mut pools {
-        let problems = problems(pool);
+        let problems = validate(pool);
         if !problems.is_empty() {
             let text = nomadd_admission::error_text(&problems);
             return Err(EndpointError::bad_request(format!("invalid node pool {:?}: {text}", pool.name)));
@@ -27,7 +27,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>)
             return Err(EndpointError::refused(format!("modifying node pool {:?} is not allowed", pool.name)));
         }
         if pool.node_identity_ttl.0 == 0 {
-            pool.node_identity_ttl = IDENTITY_TTL;
+            pool.node_identity_ttl = DEFAULT_IDENTITY_TTL;
         }
     }
     Ok(server.commit(Command::NodePoolUpsert(NodePoolUpsert { pools })).await?.index)
@@ -45,7 +45,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
         if name.is_empty() {
             return Err(EndpointError::bad_request("node pool name is empty"));
         }
-        let in_region = |what: &str| format!("node pool {name:?} has {what} in regions: [{region}]");
+        let in_region = |objects: &str| format!("node pool {name:?} has {objects} in regions: [{region}]");
         if has_jobs(&state, name) {
             problems.push(in_region("non-terminal jobs"));
         }
@@ -68,23 +68,23 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
 }
 
 /// Whether a node pool name is valid: at most 128 letters, digits, dashes and underscores.
-pub(crate) fn is_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     (1..=128).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 /// Checks that a node may register in this pool.
-pub(crate) fn check_node(name: &str) -> Result<(), String> {
+pub(crate) fn check_node_may_register(name: &str) -> Result<(), String> {
     if name == "all" {
         return Err("node is not allowed to register in node pool \"all\"".to_owned());
     }
-    if !is_name(name) {
-        return Err(format!("invalid node pool: {}", name_problem(name)));
+    if !is_valid_name(name) {
+        return Err(format!("invalid node pool: {}", invalid_name_message(name)));
     }
     Ok(())
 }
 
-fn name_problem(name: &str) -> String {
+fn invalid_name_message(name: &str) -> String {
     format!("invalid name {name:?}, must match regex ^[a-zA-Z0-9-_]{{1,128}}$")
 }
 
@@ -96,7 +96,7 @@ fn has_jobs(state: &State, pool: &str) -> bool {
     state.jobs().any(|job| job.node_pool == pool && job.status != JobStatus::Dead)
 }
 
-fn problems(pool: &NodePool) -> Vec<String> {
+fn validate(pool: &NodePool) -> Vec<String> {
     let NodePool {
         create_index: _,
         description,
@@ -107,11 +107,11 @@ fn problems(pool: &NodePool) -> Vec<String> {
         scheduler_configuration,
     } = pool;
     let mut problems = Vec::new();
-    if !is_name(name) {
-        problems.push(name_problem(name));
+    if !is_valid_name(name) {
+        problems.push(invalid_name_message(name));
     }
-    if description.len() > MAX_DESCRIPTION {
-        problems.push(format!("description longer than {MAX_DESCRIPTION}"));
+    if description.len() > MAX_DESCRIPTION_BYTES {
+        problems.push(format!("description longer than {MAX_DESCRIPTION_BYTES}"));
     }
     if node_identity_ttl.0 < 0 {
         problems.push("node identity TTL must not be negative".to_owned());
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn a_pool_needs_a_valid_name_and_a_known_algorithm() {
         let valid = NodePool { name: "gpu_1".into(), ..NodePool::default() };
-        assert_eq!(problems(&valid), [] as [String; 0]);
+        assert_eq!(validate(&valid), [] as [String; 0]);
         let scheduler = |algorithm: &str| NodePool {
             scheduler_configuration: Some(NodePoolSchedulerConfiguration {
                 scheduler_algorithm: algorithm.into(),
@@ -142,15 +142,19 @@ mod tests {
             }),
             ..valid.clone()
         };
-        assert_eq!(problems(&scheduler("spread")), [] as [String; 0]);
-        for (wrong, word) in [
+        assert_eq!(validate(&scheduler("spread")), [] as [String; 0]);
+        for (invalid, expected) in [
             (NodePool { name: "bad name".into(), ..valid.clone() }, "must match regex"),
             (NodePool { description: "d".repeat(257), ..valid.clone() }, "longer than 256"),
             (scheduler("random"), "\"random\""),
         ] {
-            let found = problems(&wrong);
-            assert!(found.len() == 1 && found[0].contains(word), "{found:?} / {word}");
+            let found = validate(&invalid);
+            assert!(found.len() == 1 && found[0].contains(expected), "{found:?} / {expected}");
         }
-        assert!(check_node("all").is_err() && check_node("a b").is_err() && check_node("gpu").is_ok());
+        assert!(
+            check_node_may_register("all").is_err()
+                && check_node_may_register("a b").is_err()
+                && check_node_may_register("gpu").is_ok()
+        );
     }
 }

@@ -26,7 +26,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::broker::key_of;
+use crate::broker::job_key;
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
@@ -42,28 +42,28 @@ pub async fn set_eligibility(
     id: NodeId,
     eligibility: &str,
 ) -> EndpointResult<(u64, NodeEligibilityUpdateResponse)> {
-    let wanted: Eligibility = eligibility
+    let requested: Eligibility = eligibility
         .parse()
         .map_err(|_| EndpointError::bad_request(format!("invalid scheduling eligibility {eligibility:?}")))?;
     let state = server.state();
     let node = find(&state, id)?;
-    if wanted == Eligibility::Eligible && node.drain {
+    if requested == Eligibility::Eligible && node.drain {
         return Err(EndpointError::refused(
             "can not set node's scheduling eligibility to eligible while it is draining",
         ));
     }
-    if node.scheduling_eligibility == wanted {
+    if node.scheduling_eligibility == requested {
         return Ok((state.index(), NodeEligibilityUpdateResponse::default()));
     }
-    let message = match wanted {
+    let message = match requested {
         Eligibility::Eligible => "Node marked as eligible for scheduling",
         Eligibility::Ineligible => "Node marked as ineligible for scheduling",
     };
-    let event = Some(event(server, "Cluster", message));
-    let affected_node = (wanted == Eligibility::Eligible).then_some(&**node);
-    let change =
-        |evaluations| Command::NodeEligibility(NodeEligibilitySet { id, eligibility: wanted, event, evaluations });
-    let (index, ids) = write(server, affected_node, change).await?;
+    let event = Some(new_event(server, "Cluster", message));
+    let affected_node = (requested == Eligibility::Eligible).then_some(&**node);
+    let build_command =
+        |evaluations| Command::NodeEligibility(NodeEligibilitySet { id, eligibility: requested, event, evaluations });
+    let (index, ids) = commit_node_change(server, affected_node, build_command).await?;
     let eval_create_index = if ids.is_empty() { 0 } else { index };
     Ok((index, NodeEligibilityUpdateResponse { eval_create_index, eval_ids: ids, node_modify_index: index }))
 }
@@ -72,8 +72,8 @@ pub async fn set_eligibility(
 pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = find(&state, id)?;
-    let evaluations = evaluation::of_node(&state, node, &server.runtime().seeds);
-    let eval_ids = ids_of(&evaluations);
+    let evaluations = evaluation::for_node(&state, node, &server.runtime().seeds);
+    let eval_ids = evaluation_ids(&evaluations);
     let node_modify_index = node.modify_index;
     if evaluations.is_empty() {
         return Ok((state.index(), NodePurgeResponse { node_modify_index, ..NodePurgeResponse::default() }));
@@ -105,8 +105,8 @@ pub fn cluster_info(server: &Server) -> Map<String, Value> {
 pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = state.node(id).ok_or_else(|| EndpointError::refused("node not found"))?;
-    let change = |evaluations| Command::NodeDeregister(NodeDeregister { ids: vec![id], evaluations });
-    let (index, eval_ids) = write(server, Some(&**node), change).await?;
+    let build_command = |evaluations| Command::NodeDeregister(NodeDeregister { ids: vec![id], evaluations });
+    let (index, eval_ids) = commit_node_change(server, Some(&**node), build_command).await?;
     server.liveness().forget(id);
     log::removed(node, "purged");
     let eval_create_index = if eval_ids.is_empty() { 0 } else { index };
@@ -116,27 +116,28 @@ pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointRes
 /// Commits a node change, with evaluations of the jobs that `affected_node` affects. Jobs that were placed on the node
 /// during the commit are evaluated afterwards, because nothing else would notice allocations on a node that is gone.
 /// Returns the index, and the evaluations that were committed with the change.
-pub(crate) async fn write(
+pub(crate) async fn commit_node_change(
     server: &Server,
     affected_node: Option<&Node>,
-    change: impl FnOnce(Vec<Evaluation>) -> Command,
+    build_command: impl FnOnce(Vec<Evaluation>) -> Command,
 ) -> EndpointResult<(u64, Vec<EvaluationId>)> {
     let build_evaluations = || match affected_node {
-        Some(node) => evaluation::of_node(&server.state(), node, &server.runtime().seeds),
+        Some(node) => evaluation::for_node(&server.state(), node, &server.runtime().seeds),
         None => Vec::new(),
     };
     let evaluations = build_evaluations();
-    let (ids, known) = (ids_of(&evaluations), evaluations.iter().map(key_of).collect::<BTreeSet<JobKey>>());
-    let index = server.commit(change(evaluations)).await?.index;
+    let (ids, evaluated_jobs) =
+        (evaluation_ids(&evaluations), evaluations.iter().map(job_key).collect::<BTreeSet<JobKey>>());
+    let index = server.commit(build_command(evaluations)).await?.index;
     let mut additional = build_evaluations();
-    additional.retain(|evaluation| !known.contains(&key_of(evaluation)));
+    additional.retain(|evaluation| !evaluated_jobs.contains(&job_key(evaluation)));
     if !additional.is_empty() {
         server.evaluations().write(additional).await?;
     }
     Ok((index, ids))
 }
 
-pub(crate) fn event(server: &Server, subsystem: &str, message: &str) -> NodeEvent {
+pub(crate) fn new_event(server: &Server, subsystem: &str, message: &str) -> NodeEvent {
     NodeEvent { message: message.into(), subsystem: subsystem.into(), timestamp: server.now(), ..NodeEvent::default() }
 }
 
@@ -144,6 +145,6 @@ fn find(state: &nomadd_state::State, id: NodeId) -> EndpointResult<&Arc<Node>> {
     state.node(id).ok_or_else(|| EndpointError::not_found("node not found"))
 }
 
-fn ids_of(evaluations: &[Evaluation]) -> Vec<EvaluationId> {
+fn evaluation_ids(evaluations: &[Evaluation]) -> Vec<EvaluationId> {
     evaluations.iter().map(|evaluation| evaluation.id).collect()
 }

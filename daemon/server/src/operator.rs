@@ -12,7 +12,7 @@ use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
 use crate::leader;
-use crate::queue::Paused;
+use crate::queue::BrokerState;
 use crate::server::Server;
 
 /// Runs a future in its own task, so that the steps after a commit still run if the caller disconnects.
@@ -20,8 +20,8 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
     server: &Server,
     work: impl Future<Output = EndpointResult<T>> + Send + 'static,
 ) -> EndpointResult<T> {
-    let done = server.runtime().tasks.spawn(TaskKind::Request, work).await;
-    done.ok().flatten().unwrap_or_else(|| Err(ProposeError::Stopped.into()))
+    let joined = server.runtime().tasks.spawn(TaskKind::Request, work).await;
+    joined.ok().flatten().unwrap_or_else(|| Err(ProposeError::Stopped.into()))
 }
 
 /// Sets the scheduler configuration, with `check_index` as a check-and-set index. Returns whether it was set.
@@ -40,26 +40,30 @@ pub async fn set_scheduler_configuration(
             config.scheduler_algorithm
         )));
     }
-    run_to_completion(server, set_and_pause(server.clone(), SchedulerConfigurationSet { config, check_index })).await
+    run_to_completion(
+        server,
+        apply_scheduler_configuration(server.clone(), SchedulerConfigurationSet { config, check_index }),
+    )
+    .await
 }
 
-async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> EndpointResult<(u64, bool)> {
-    let paused = if set.config.pause_eval_broker { Paused::Yes } else { Paused::No };
+async fn apply_scheduler_configuration(server: Server, set: SchedulerConfigurationSet) -> EndpointResult<(u64, bool)> {
+    let paused = if set.config.pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
     let committed = server.raft().propose(Command::SchedulerConfigurationSet(set)).await?;
     match committed.response.refused() {
         None => {
-            server.queue().set_paused(paused);
+            server.queue().set_broker_state(paused);
             // Blocked evaluations may now be able to preempt.
             leader::unblock_all(&server, &server.state());
             Ok((committed.index, true))
         }
-        Some(Refused::Changed { .. }) => Ok((committed.index, false)),
-        Some(refused) => Err(refused.clone().into()),
+        Some(Refused::IndexMismatch { .. }) => Ok((committed.index, false)),
+        Some(rejection) => Err(rejection.clone().into()),
     }
 }
 
 /// Commits a note with the next release's command, for upgrade tests. Returns its index.
-pub async fn rehearse(server: &Server, _caller: &Caller, note: String) -> EndpointResult<u64> {
+pub async fn commit_rehearsal(server: &Server, _caller: &Caller, note: String) -> EndpointResult<u64> {
     Ok(server.commit(Command::Rehearsal(Rehearsal { note: note.into() })).await?.index)
 }
 
@@ -86,9 +90,9 @@ pub enum PeerRef<'a> {
     Address(&'a str),
 }
 
-fn find(server: &Server, peer: PeerRef<'_>) -> EndpointResult<nomadd_raft::Member> {
+fn find_peer(server: &Server, peer: PeerRef<'_>) -> EndpointResult<nomadd_raft::Member> {
     let members = server.raft().configuration().members;
-    let (what, value) = match peer {
+    let (field, value) = match peer {
         PeerRef::Id(id) => ("id", id),
         PeerRef::Address(address) => ("address", address),
     };
@@ -96,12 +100,12 @@ fn find(server: &Server, peer: PeerRef<'_>) -> EndpointResult<nomadd_raft::Membe
         PeerRef::Id(id) => member.id.to_string() == id,
         PeerRef::Address(address) => member.server.address == address,
     });
-    found.ok_or_else(|| EndpointError::refused(format!("{what} {value:?} was not found in the Raft configuration")))
+    found.ok_or_else(|| EndpointError::refused(format!("{field} {value:?} was not found in the Raft configuration")))
 }
 
 /// Removes a server from the Raft configuration.
 pub async fn remove_peer(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -> EndpointResult<()> {
-    let member = find(server, peer)?;
+    let member = find_peer(server, peer)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
     if member.voter && voters == 1 {
         return Err(EndpointError::refused("the only server cannot be removed: the cluster would be lost"));
@@ -111,18 +115,18 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -
             "the leader cannot be removed: transfer the leadership first (operator raft transfer-leadership)",
         ));
     }
-    server.raft().remove(member.id).await.map_err(|error| EndpointError::refused(error.to_string()))?;
-    server.update_single_server_mode();
+    server.raft().remove_server(member.id).await.map_err(|error| EndpointError::refused(error.to_string()))?;
+    server.update_cluster_mode();
     Ok(())
 }
 
 /// Makes another server the leader.
 pub async fn transfer_leadership(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -> EndpointResult<()> {
-    let member = find(server, peer)?;
+    let member = find_peer(server, peer)?;
     if member.leader {
         return Ok(());
     }
-    server.raft().transfer(Some(member.id)).await.map_err(|error| EndpointError::refused(error.to_string()))
+    server.raft().transfer_leadership(Some(member.id)).await.map_err(|error| EndpointError::refused(error.to_string()))
 }
 
 /// Sets the Autopilot configuration, with `check_index` as a check-and-set index. Returns whether it was set.
@@ -136,8 +140,8 @@ pub async fn set_autopilot(
     let committed = server.raft().propose(Command::AutopilotConfigurationSet(set)).await?;
     match committed.response.refused() {
         None => Ok((committed.index, true)),
-        Some(Refused::Changed { .. }) => Ok((committed.index, false)),
-        Some(refused) => Err(refused.clone().into()),
+        Some(Refused::IndexMismatch { .. }) => Ok((committed.index, false)),
+        Some(rejection) => Err(rejection.clone().into()),
     }
 }
 
@@ -176,21 +180,21 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
                 status: "alive",
                 leader: member.leader,
                 voter: member.voter,
-                healthy: server.leads(),
+                healthy: server.is_leader(),
                 last_contact: None,
                 last_index: index,
                 stable_since: nomadd_model::Time(0),
             })
             .collect());
     };
-    let (settings, since) = (server.autopilot(), cluster.healthy_since());
-    let known = cluster.server_statuses();
-    let rows = known.iter().filter_map(|(id, known)| {
-        let raft_member = known.raft_member.as_ref()?;
+    let (settings, healthy_since) = (server.autopilot_settings(), cluster.healthy_since());
+    let status = cluster.server_statuses();
+    let rows = status.iter().filter_map(|(id, status)| {
+        let raft_member = status.raft_member.as_ref()?;
         Some(ServerHealth {
             id: id.to_string(),
             server: raft_member.server.clone(),
-            status: match known.gossip_status {
+            status: match status.gossip_status {
                 Some(GossipStatus::Alive) => "alive",
                 Some(GossipStatus::Failed) => "failed",
                 Some(GossipStatus::Left) => "left",
@@ -198,10 +202,10 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
             },
             leader: raft_member.leader,
             voter: raft_member.voter,
-            healthy: autopilot::healthy(known, &settings),
+            healthy: autopilot::is_healthy(status, &settings),
             last_contact: raft_member.last_contact,
             last_index: index.saturating_sub(raft_member.lag),
-            stable_since: since.get(id).copied().unwrap_or_default(),
+            stable_since: healthy_since.get(id).copied().unwrap_or_default(),
         })
     });
     Ok(rows.collect())
@@ -211,16 +215,16 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
 pub async fn save_snapshot(
     server: &Server,
     _caller: &Caller,
-    out: impl Write + Send + 'static,
+    writer: impl Write + Send + 'static,
 ) -> EndpointResult<SnapshotHeader> {
-    server.raft().snapshot_save(out).await.map_err(|error| snapshot_error(&error))
+    server.raft().snapshot_save(writer).await.map_err(|error| snapshot_error(&error))
 }
 
 /// The handling of a snapshot that has data whose root keys this cluster lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingKeys {
     /// The restore is rejected, and nothing changes.
-    Refuse,
+    Reject,
     /// The restore proceeds, and the data is unreadable until the keys are imported.
     Force,
 }
@@ -230,29 +234,29 @@ pub enum MissingKeys {
 pub async fn restore_snapshot(
     server: &Server,
     caller: &Caller,
-    from: impl Read + Send + 'static,
+    reader: impl Read + Send + 'static,
 ) -> EndpointResult<u64> {
-    restore_snapshot_with(server, caller, from, MissingKeys::Refuse).await
+    restore_snapshot_with(server, caller, reader, MissingKeys::Reject).await
 }
 
 /// Like `restore_snapshot`, with a choice for data whose root keys are missing.
 pub async fn restore_snapshot_with(
     server: &Server,
     _caller: &Caller,
-    from: impl Read + Send + 'static,
-    missing: MissingKeys,
+    reader: impl Read + Send + 'static,
+    missing_keys: MissingKeys,
 ) -> EndpointResult<u64> {
-    run_to_completion(server, restore(server.clone(), from, missing)).await
+    run_to_completion(server, restore(server.clone(), reader, missing_keys)).await
 }
 
-async fn restore(server: Server, from: impl Read + Send + 'static, missing: MissingKeys) -> EndpointResult<u64> {
-    server.await_command_set(server.raft().commands()).await;
+async fn restore(server: Server, reader: impl Read + Send + 'static, missing_keys: MissingKeys) -> EndpointResult<u64> {
+    server.await_command_set(server.raft().command_set()).await;
     let keys = keyring::SavedKeys::capture(&server);
-    let check = |restored: &State| match missing {
-        MissingKeys::Refuse => keys.check_restore(&server, restored),
+    let check = |restored: &State| match missing_keys {
+        MissingKeys::Reject => keys.check_restore(&server, restored),
         MissingKeys::Force => Ok(()),
     };
-    let index = server.raft().snapshot_restore_checked(from, check).await.map_err(|error| snapshot_error(&error))?;
+    let index = server.raft().snapshot_restore_checked(reader, check).await.map_err(|error| snapshot_error(&error))?;
     leader::rebuild_after_restore(&server, keys).await?;
     Ok(index)
 }
@@ -260,12 +264,12 @@ async fn restore(server: Server, from: impl Read + Send + 'static, missing: Miss
 /// Converts a snapshot error, with its chain of causes.
 fn snapshot_error(error: &SnapshotError) -> EndpointError {
     let status = match error {
-        SnapshotError::Foreign
-        | SnapshotError::Version { .. }
+        SnapshotError::NotASnapshot
+        | SnapshotError::UnsupportedFormat { .. }
         | SnapshotError::Damaged(_)
         | SnapshotError::Rejected(_) => 400,
         SnapshotError::TooLarge(_) => 413,
-        SnapshotError::Refused(refused) => return EndpointError::from(refused.clone()),
+        SnapshotError::Propose(rejection) => return EndpointError::from(rejection.clone()),
         _ => 500,
     };
     EndpointError::new(status, nomadd_text::error_chain(error))

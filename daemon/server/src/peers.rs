@@ -12,8 +12,8 @@ use nomadd_model::{Duration as Span, NodeId, Time};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Connection, Dial, Method, NodeHereRequest, NodeHereResponse, Reachability, ReadIndexRequest, ReadIndexResponse,
-    RpcError,
+    Connection, Dial, Method, NodeConnectionRequest, NodeConnectionResponse, Reachability, ReadIndexRequest,
+    ReadIndexResponse, RpcError,
 };
 use nomadd_runtime::TaskKind;
 use tokio::sync::oneshot;
@@ -50,33 +50,33 @@ pub struct Peer {
 pub(crate) struct Peers {
     dial: Option<Arc<dyn Dial>>,
     /// No other server is in the raft configuration, as far as the leader knows.
-    alone: AtomicBool,
-    reads: Mutex<Reads>,
+    is_single_server: AtomicBool,
+    pending_reads: Mutex<PendingReads>,
     /// The server that this one has promised to bootstrap with, and the promise's expiry on the monotonic clock.
-    promised: Mutex<Option<(NodeId, Time)>>,
+    bootstrap_promise: Mutex<Option<(NodeId, Time)>>,
     cluster: OnceLock<Cluster>,
     witnesses: Witnesses,
     /// Held while wrapped root keys are written.
-    pub(crate) keyring: tokio::sync::Mutex<()>,
+    pub(crate) keyring_lock: tokio::sync::Mutex<()>,
 }
 
 /// Consistent reads that wait for a read index. All that arrive during one request share the next request.
 #[derive(Debug, Default)]
-struct Reads {
+struct PendingReads {
     in_flight: bool,
-    waiting: Vec<oneshot::Sender<Option<u64>>>,
+    waiters: Vec<oneshot::Sender<Option<u64>>>,
 }
 
 impl Peers {
     pub(crate) fn new(dial: Option<Arc<dyn Dial>>) -> Self {
         Self {
             dial,
-            alone: AtomicBool::new(true),
-            reads: Mutex::default(),
-            promised: Mutex::default(),
+            is_single_server: AtomicBool::new(true),
+            pending_reads: Mutex::default(),
+            bootstrap_promise: Mutex::default(),
             cluster: OnceLock::new(),
             witnesses: Witnesses::default(),
-            keyring: tokio::sync::Mutex::default(),
+            keyring_lock: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -92,9 +92,9 @@ fn is_probe_meaningful(address: &str, local_address: &str) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterMode {
     /// There is no other server.
-    Alone,
+    SingleServer,
     /// There are other servers, or one is being added.
-    Others,
+    MultiServer,
 }
 
 impl Server {
@@ -145,30 +145,38 @@ impl Server {
 
     /// Whether there are other servers.
     pub fn cluster_mode(&self) -> ClusterMode {
-        if self.peers().alone.load(Ordering::Acquire) { ClusterMode::Alone } else { ClusterMode::Others }
+        if self.peers().is_single_server.load(Ordering::Acquire) {
+            ClusterMode::SingleServer
+        } else {
+            ClusterMode::MultiServer
+        }
     }
     /// Records whether there are other servers. The leader sets this before it adds the first one.
     pub(crate) fn set_cluster_mode(&self, mode: ClusterMode) {
-        self.peers().alone.store(mode == ClusterMode::Alone, Ordering::Release);
+        self.peers().is_single_server.store(mode == ClusterMode::SingleServer, Ordering::Release);
     }
     /// Updates the cluster mode from the Raft configuration.
-    pub(crate) fn update_single_server_mode(&self) {
-        self.set_cluster_mode(if self.peer_servers().is_empty() { ClusterMode::Alone } else { ClusterMode::Others });
+    pub(crate) fn update_cluster_mode(&self) {
+        self.set_cluster_mode(if self.peer_servers().is_empty() {
+            ClusterMode::SingleServer
+        } else {
+            ClusterMode::MultiServer
+        });
     }
 
     /// Waits until everything that was acknowledged before the call is applied here.
     pub async fn catch_up(&self) -> Result<(), RpcError> {
         let (sender, receiver) = oneshot::channel();
         let starts_request = {
-            let mut reads = self.peers().reads.lock().unwrap_or_else(PoisonError::into_inner);
-            reads.waiting.push(sender);
+            let mut reads = self.peers().pending_reads.lock().unwrap_or_else(PoisonError::into_inner);
+            reads.waiters.push(sender);
             !std::mem::replace(&mut reads.in_flight, true)
         };
         if starts_request {
             self.runtime().tasks.spawn(TaskKind::Request, serve_read_index_waiters(self.clone()));
         }
         let index = receiver.await.ok().flatten().ok_or(RpcError::NoLeader)?;
-        match tokio::time::timeout(CATCH_UP_TIMEOUT, self.raft().wait_for(index)).await {
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, self.raft().wait_for_index(index)).await {
             Ok(_) => Ok(()),
             Err(_) => Err(RpcError::Busy),
         }
@@ -176,7 +184,7 @@ impl Server {
 
     /// The index that a consistent read must reflect.
     async fn read_index(&self) -> Result<u64, RpcError> {
-        if self.leads() {
+        if self.is_leader() {
             return self.raft().read_barrier().await.map_err(|_| RpcError::NoLeader);
         }
         let connection = self.leader_connection()?;
@@ -191,9 +199,9 @@ impl Server {
         }
         // Use the monotonic clock: wall clocks are often stepped at first boot, which is when clusters bootstrap.
         let now = self.monotonic_now();
-        let mut promised = self.peers().promised.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut promised = self.peers().bootstrap_promise.lock().unwrap_or_else(PoisonError::into_inner);
         match *promised {
-            Some((other, until)) if other != id && until > now => false,
+            Some((promised_id, expiry)) if promised_id != id && expiry > now => false,
             _ => {
                 *promised = Some((id, now.plus(BOOTSTRAP_PROMISE_TTL)));
                 true
@@ -218,22 +226,22 @@ impl Server {
     }
 
     /// The Autopilot configuration in force.
-    pub fn autopilot(&self) -> Settings {
+    pub fn autopilot_settings(&self) -> Settings {
         self.state().autopilot_configuration().map_or(self.config().autopilot, Settings::from)
     }
 
     /// Finds the other server that has a node's control stream, if any.
     pub async fn find_server_for_node(&self, node_id: NodeId) -> Option<Peer> {
         let (sender, mut responses) = tokio::sync::mpsc::channel(1);
-        for other in self.peer_servers() {
+        for peer in self.peer_servers() {
             let (server, sender) = (self.clone(), sender.clone());
             self.runtime().tasks.spawn(TaskKind::Request, async move {
-                let Ok(connection) = server.dial(&other.address) else { return };
-                let request = NodeHereRequest { node_id, ..NodeHereRequest::default() };
-                let rpc = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-                if matches!(with_timeout(RPC_TIMEOUT, rpc).await, Ok(response) if response.here) {
+                let Ok(connection) = server.dial(&peer.address) else { return };
+                let request = NodeConnectionRequest { node_id, ..NodeConnectionRequest::default() };
+                let rpc = call::<_, NodeConnectionResponse>(&*connection, Method::NodeConnection, &request);
+                if matches!(with_timeout(RPC_TIMEOUT, rpc).await, Ok(response) if response.connected) {
                     // Only the first response counts.
-                    let _ignored = sender.try_send(other);
+                    let _ignored = sender.try_send(peer);
                 }
             });
         }
@@ -245,29 +253,29 @@ impl Server {
 /// Requests read indexes while reads are waiting. A read that arrives during a request is served by the next one.
 async fn serve_read_index_waiters(server: Server) {
     loop {
-        let waiting = {
-            let mut reads = server.peers().reads.lock().unwrap_or_else(PoisonError::into_inner);
-            let waiting = std::mem::take(&mut reads.waiting);
-            reads.in_flight = !waiting.is_empty();
-            waiting
+        let waiters = {
+            let mut reads = server.peers().pending_reads.lock().unwrap_or_else(PoisonError::into_inner);
+            let waiters = std::mem::take(&mut reads.waiters);
+            reads.in_flight = !waiters.is_empty();
+            waiters
         };
-        if waiting.is_empty() {
+        if waiters.is_empty() {
             return;
         }
         let index = server.read_index().await.ok();
-        for waiting in waiting {
+        for waiters in waiters {
             // The read may have been cancelled.
-            let _cancelled = waiting.send(index);
+            let _cancelled = waiters.send(index);
         }
     }
 }
 
 /// Runs an RPC with a timeout.
 pub(crate) async fn with_timeout<T>(
-    limit: Duration,
+    duration: Duration,
     rpc: impl Future<Output = Result<T, RpcError>>,
 ) -> Result<T, RpcError> {
-    tokio::time::timeout(limit, rpc).await.unwrap_or(Err(RpcError::Unreachable))
+    tokio::time::timeout(duration, rpc).await.unwrap_or(Err(RpcError::Unreachable))
 }
 
 #[cfg(test)]
@@ -279,21 +287,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_bootstrap_promise_is_unaffected_by_clock_changes() {
-        let (_directory, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
-        let (one, other, clock) = (NodeId([1; 16]), NodeId([2; 16]), &server.runtime().clock);
-        assert!(server.promise_bootstrap(one));
+        let (_directory, server) = testing::open_server(|log, _| log.bootstrap = Bootstrap::Wait).await;
+        let (first, second, clock) = (NodeId([1; 16]), NodeId([2; 16]), &server.runtime().clock);
+        assert!(server.promise_bootstrap(first));
         clock.set(clock.now().plus(Span::from_secs(3600)));
         assert!(
-            server.promise_bootstrap(one) && !server.promise_bootstrap(other),
+            server.promise_bootstrap(first) && !server.promise_bootstrap(second),
             "the promise holds although the wall clock was set forward"
         );
         clock.set(clock.now().plus(Span::from_secs(-3600)));
         clock.advance(BOOTSTRAP_PROMISE_TTL);
-        assert!(server.promise_bootstrap(other), "the promise expires although the wall clock was set back");
+        assert!(server.promise_bootstrap(second), "the promise expires although the wall clock was set back");
     }
 
     #[test]
-    fn a_probe_of_a_loopback_address_says_nothing_about_another_host() {
+    fn probing_a_loopback_address_is_meaningless_for_another_host() {
         assert!(
             !is_probe_meaningful("127.0.0.1:4646", "10.0.0.1:4647") && !is_probe_meaningful("[::1]:4646", "s1:4647")
         );

@@ -10,8 +10,8 @@ use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus, NodeId, Text, Tim
 use nomadd_runtime::Clock;
 use tokio::sync::Notify;
 
-use crate::blocked::{self, Blocked};
-use crate::broker::{self, Broker, Delivery, Limits, Now, StaleDelivery, Token, key_of};
+use crate::blocked::{self, BlockedEvaluations};
+use crate::broker::{self, Broker, Delivery, Limits, Now, StaleDelivery, Token, job_key};
 
 /// An evaluation that ended without a worker, and whose status must be committed.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +21,7 @@ pub enum OutboxEntry {
     /// Another evaluation is blocked for the same job.
     Duplicate(Arc<Evaluation>),
     /// It reached the delivery limit.
-    GaveUp(Arc<Evaluation>),
+    DeliveryLimitReached(Arc<Evaluation>),
 }
 
 /// The bound on tracked follower workers.
@@ -40,10 +40,10 @@ pub struct Stats {
 
 #[derive(Debug)]
 struct Inner {
-    leading: bool,
+    is_leader: bool,
     paused: bool,
     broker: Broker,
-    blocked: Blocked,
+    blocked: BlockedEvaluations,
     outbox: Vec<OutboxEntry>,
     /// The last delivery to each follower worker.
     remote_deliveries: BTreeMap<u64, (EvaluationId, Token)>,
@@ -59,18 +59,18 @@ pub struct Queue {
     ready: Notify,
     /// Wakes all workers that run only some schedulers: a single one might not be able to take the evaluation.
     ready_filtered: Notify,
-    outbox: Notify,
-    due: Notify,
+    outbox_wake: Notify,
+    timer_wake: Notify,
 }
 
 impl Queue {
     /// An empty queue, as on a server that is not the leader.
     pub fn new(limits: Limits, clock: Clock) -> Self {
         let inner = Inner {
-            leading: false,
+            is_leader: false,
             paused: false,
             broker: Broker::new(limits),
-            blocked: Blocked::default(),
+            blocked: BlockedEvaluations::default(),
             outbox: Vec::new(),
             remote_deliveries: BTreeMap::new(),
             next_wake: None,
@@ -80,8 +80,8 @@ impl Queue {
             inner: Mutex::new(inner),
             ready: Notify::new(),
             ready_filtered: Notify::new(),
-            outbox: Notify::new(),
-            due: Notify::new(),
+            outbox_wake: Notify::new(),
+            timer_wake: Notify::new(),
         }
     }
 
@@ -90,15 +90,15 @@ impl Queue {
     /// a relevant change is unblocked at once.
     pub fn restore<'a>(
         &self,
-        open: impl Iterator<Item = &'a Arc<Evaluation>>,
+        non_terminal: impl Iterator<Item = &'a Arc<Evaluation>>,
         schedulable_nodes: &[(NodeId, Text, u64)],
-        paused: Paused,
+        broker_state: BrokerState,
     ) {
         let mut inner = self.lock();
-        inner.leading = true;
-        inner.paused = paused == Paused::Yes;
+        inner.is_leader = true;
+        inner.paused = broker_state == BrokerState::Paused;
         inner.broker.reset();
-        inner.blocked = Blocked::default();
+        inner.blocked = BlockedEvaluations::default();
         inner.outbox.clear();
         inner.remote_deliveries.clear();
         for (node, class, index) in schedulable_nodes {
@@ -106,9 +106,9 @@ impl Queue {
             inner.blocked.unblock(*node, class, *index, self.clock.monotonic_now());
         }
         // Keep the original order, as if the leader had not changed.
-        let mut open: Vec<_> = open.collect();
-        open.sort_unstable_by_key(|evaluation| (evaluation.create_index, evaluation.id));
-        for evaluation in open {
+        let mut non_terminal: Vec<_> = non_terminal.collect();
+        non_terminal.sort_unstable_by_key(|evaluation| (evaluation.create_index, evaluation.id));
+        for evaluation in non_terminal {
             self.route(&mut inner, Arc::clone(evaluation));
         }
     }
@@ -116,18 +116,18 @@ impl Queue {
     /// Clears the queue when this server loses leadership.
     pub fn clear(&self) {
         let mut inner = self.lock();
-        inner.leading = false;
+        inner.is_leader = false;
         inner.broker.reset();
-        inner.blocked = Blocked::default();
+        inner.blocked = BlockedEvaluations::default();
         inner.outbox.clear();
         inner.remote_deliveries.clear();
     }
 
     /// Pauses or resumes delivery. Evaluations in flight are not affected.
-    pub fn set_paused(&self, paused: Paused) {
+    pub fn set_broker_state(&self, broker_state: BrokerState) {
         let mut inner = self.lock();
-        inner.paused = paused == Paused::Yes;
-        if paused == Paused::No {
+        inner.paused = broker_state == BrokerState::Paused;
+        if broker_state == BrokerState::Running {
             self.ready.notify_waiters();
             self.ready.notify_one();
             self.ready_filtered.notify_waiters();
@@ -139,13 +139,13 @@ impl Queue {
         let mut inner = self.lock();
         inner.blocked.forget(ids);
         let actions = inner.broker.forget(ids);
-        self.perform_broker(&mut inner, actions);
+        self.apply_broker_actions(&mut inner, actions);
     }
 
     /// Routes a committed evaluation to the broker or the blocked set, according to its status.
     pub fn enqueue(&self, evaluation: Arc<Evaluation>) {
         let mut inner = self.lock();
-        if inner.leading {
+        if inner.is_leader {
             self.route(&mut inner, evaluation);
         }
     }
@@ -154,30 +154,30 @@ impl Queue {
     pub fn unblock(&self, node: NodeId, class: &Text, index: u64) {
         let mut inner = self.lock();
         let actions = inner.blocked.unblock(node, class, index, self.clock.monotonic_now());
-        self.perform_blocked(&mut inner, actions);
+        self.apply_blocked_actions(&mut inner, actions);
     }
 
     /// Retries the evaluations whose plans were rejected too often, once their backoff has elapsed.
     pub fn unblock_conflicts(&self) {
         let mut inner = self.lock();
         let actions = inner.blocked.unblock_conflicts(self.clock.monotonic_now());
-        self.perform_blocked(&mut inner, actions);
+        self.apply_blocked_actions(&mut inner, actions);
     }
 
     /// Waits for the next evaluation.
-    pub async fn take(&self) -> Delivery {
-        self.take_matching(&[]).await
+    pub async fn dequeue(&self) -> Delivery {
+        self.dequeue_matching(&[]).await
     }
 
     /// Waits for the next evaluation of one of these scheduler types; of any type if `kinds` is empty.
-    pub async fn take_matching(&self, kinds: &[Text]) -> Delivery {
+    pub async fn dequeue_matching(&self, kinds: &[Text]) -> Delivery {
         loop {
             let ready = if kinds.is_empty() { self.ready.notified() } else { self.ready_filtered.notified() };
             tokio::pin!(ready);
             ready.as_mut().enable();
             {
                 let mut inner = self.lock();
-                if inner.leading
+                if inner.is_leader
                     && !inner.paused
                     && let Some(delivery) = inner.broker.dequeue_matching(kinds, self.now())
                 {
@@ -191,14 +191,14 @@ impl Queue {
 
     /// Waits for the next evaluation for a follower worker. A worker holds one delivery at a time, so an unacknowledged
     /// earlier one was lost in transit. That one is nacked at once, without waiting for its timeout.
-    pub async fn take_for_worker(&self, worker: u64, kinds: &[Text]) -> Delivery {
+    pub async fn dequeue_for_worker(&self, worker: u64, kinds: &[Text]) -> Delivery {
         let previous = self.lock().remote_deliveries.remove(&worker);
         if let Some((id, token)) = previous
             && self.nack(id, token).is_ok()
         {
             tracing::debug!(evaluation = %id, "a follower worker lost an evaluation in transit; redelivering it");
         }
-        let delivery = self.take_matching(kinds).await;
+        let delivery = self.dequeue_matching(kinds).await;
         let mut inner = self.lock();
         if inner.remote_deliveries.len() >= MAX_REMOTE_WORKERS {
             inner.remote_deliveries.clear();
@@ -211,7 +211,7 @@ impl Queue {
     pub fn acknowledge(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
         let actions = inner.broker.acknowledge(id, token, self.now())?;
-        self.perform_broker(&mut inner, actions);
+        self.apply_broker_actions(&mut inner, actions);
         Ok(())
     }
 
@@ -219,7 +219,7 @@ impl Queue {
     pub fn nack(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
         let actions = inner.broker.nack(id, token, self.now())?;
-        self.perform_broker(&mut inner, actions);
+        self.apply_broker_actions(&mut inner, actions);
         self.reschedule_timer(&inner);
         Ok(())
     }
@@ -243,7 +243,7 @@ impl Queue {
     /// Waits for outbox entries and takes them.
     pub async fn take_outbox(&self) -> Vec<OutboxEntry> {
         loop {
-            let notified = self.outbox.notified();
+            let notified = self.outbox_wake.notified();
             tokio::pin!(notified);
             notified.as_mut().enable();
             let entries = std::mem::take(&mut self.lock().outbox);
@@ -257,14 +257,14 @@ impl Queue {
     /// Runs the timers of delayed evaluations and of deliveries. Never returns.
     pub async fn run_timers(&self) {
         loop {
-            let due = self.due.notified();
-            tokio::pin!(due);
-            due.as_mut().enable();
+            let timer_wake = self.timer_wake.notified();
+            tokio::pin!(timer_wake);
+            timer_wake.as_mut().enable();
             let next = {
                 let mut inner = self.lock();
                 let now = self.now();
                 let actions = inner.broker.tick(now);
-                self.perform_broker(&mut inner, actions);
+                self.apply_broker_actions(&mut inner, actions);
                 inner.next_wake = inner.broker.next_due();
                 inner.next_wake.map(|next| next.since(now.monotonic).to_std())
             };
@@ -273,10 +273,10 @@ impl Queue {
                 Some(wait) => {
                     tokio::select! {
                         () = tokio::time::sleep(wait.max(std::time::Duration::from_millis(1))) => {}
-                        () = due => {}
+                        () = timer_wake => {}
                     }
                 }
-                None => due.await,
+                None => timer_wake.await,
             }
         }
     }
@@ -302,7 +302,7 @@ impl Queue {
             EvaluationStatus::Pending => {
                 inner.blocked.forget(&[evaluation.id]);
                 let actions = inner.broker.enqueue(evaluation, self.now());
-                self.perform_broker(inner, actions);
+                self.apply_broker_actions(inner, actions);
                 self.reschedule_timer(inner);
             }
             // It waits for a dependency, not for capacity, and `apply` makes it pending when that changes.
@@ -311,24 +311,24 @@ impl Queue {
             }
             EvaluationStatus::Blocked => {
                 let actions = inner.blocked.block(evaluation, self.clock.monotonic_now());
-                self.perform_blocked(inner, actions);
+                self.apply_blocked_actions(inner, actions);
             }
             EvaluationStatus::Complete | EvaluationStatus::Failed | EvaluationStatus::Canceled => {
                 inner.blocked.forget(&[evaluation.id]);
                 if evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty() {
                     // Everything is placed, so the job's blocked evaluation is obsolete. `apply` updates its status.
-                    inner.blocked.untrack(&key_of(&evaluation));
+                    inner.blocked.untrack(&job_key(&evaluation));
                 }
                 // A worker's own result also arrives here before its acknowledgement, and that delivery must stay.
                 if !inner.broker.is_in_flight(evaluation.id) {
                     let actions = inner.broker.forget(&[evaluation.id]);
-                    self.perform_broker(inner, actions);
+                    self.apply_broker_actions(inner, actions);
                 }
             }
         }
     }
 
-    fn perform_broker(&self, inner: &mut Inner, actions: Vec<broker::Action>) {
+    fn apply_broker_actions(&self, inner: &mut Inner, actions: Vec<broker::Action>) {
         for action in actions {
             match action {
                 broker::Action::Wake => {
@@ -336,17 +336,19 @@ impl Queue {
                     self.ready_filtered.notify_waiters();
                 }
                 broker::Action::Cancel(ids) => self.push_outbox(inner, ids.into_iter().map(OutboxEntry::Superseded)),
-                broker::Action::GiveUp(evaluation) => self.push_outbox(inner, [OutboxEntry::GaveUp(evaluation)]),
+                broker::Action::Fail(evaluation) => {
+                    self.push_outbox(inner, [OutboxEntry::DeliveryLimitReached(evaluation)])
+                }
             }
         }
     }
 
-    fn perform_blocked(&self, inner: &mut Inner, actions: Vec<blocked::Action>) {
+    fn apply_blocked_actions(&self, inner: &mut Inner, actions: Vec<blocked::Action>) {
         for action in actions {
             match action {
                 blocked::Action::Enqueue(evaluation) => {
                     let actions = inner.broker.enqueue(evaluation, self.now());
-                    self.perform_broker(inner, actions);
+                    self.apply_broker_actions(inner, actions);
                     self.reschedule_timer(inner);
                 }
                 blocked::Action::Cancel(evaluation) => self.push_outbox(inner, [OutboxEntry::Duplicate(evaluation)]),
@@ -359,13 +361,13 @@ impl Queue {
         if let Some(next) = inner.broker.next_due()
             && inner.next_wake.is_none_or(|next_wake| next < next_wake)
         {
-            self.due.notify_one();
+            self.timer_wake.notify_one();
         }
     }
 
     fn push_outbox(&self, inner: &mut Inner, entries: impl IntoIterator<Item = OutboxEntry>) {
         inner.outbox.extend(entries);
-        self.outbox.notify_one();
+        self.outbox_wake.notify_one();
     }
 
     fn now(&self) -> Now {
@@ -388,7 +390,7 @@ pub struct PauseGuard<'q> {
 
 impl PauseGuard<'_> {
     /// Restarts the nack timer. Fails if the evaluation has been redelivered.
-    pub fn end(mut self) -> Result<(), StaleDelivery> {
+    pub fn resume(mut self) -> Result<(), StaleDelivery> {
         self.resumed = true;
         self.queue.resume(self.id, self.token)
     }
@@ -405,11 +407,11 @@ impl Drop for PauseGuard<'_> {
 
 /// Whether the operator has paused the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Paused {
+pub enum BrokerState {
     /// No evaluations are delivered.
-    Yes,
+    Paused,
     /// Evaluations are delivered.
-    No,
+    Running,
 }
 
 #[cfg(test)]
@@ -419,41 +421,41 @@ mod tests {
     use super::*;
 
     fn queue() -> (Queue, EvaluationId) {
-        let queue = Queue::new(Limits { first_delay: Duration(0), ..Limits::default() }, Clock::system());
+        let queue = Queue::new(Limits { initial_delay: Duration(0), ..Limits::default() }, Clock::system());
         let id = EvaluationId([7; 16]);
         let evaluation = Evaluation { id, kind: "service".into(), job_id: "j".into(), ..Evaluation::default() };
-        queue.restore([Arc::new(evaluation)].iter(), &[], Paused::No);
+        queue.restore([Arc::new(evaluation)].iter(), &[], BrokerState::Running);
         (queue, id)
     }
 
     #[tokio::test]
     async fn an_evaluation_lost_in_transit_is_redelivered_at_the_workers_next_request() {
         let (queue, id) = queue();
-        let lost = queue.take_for_worker(5, &[]).await;
+        let lost = queue.dequeue_for_worker(5, &[]).await;
         assert_eq!(lost.evaluation.id, id);
-        let timely = tokio::time::timeout(std::time::Duration::from_secs(60), async {
+        let redelivery = tokio::time::timeout(std::time::Duration::from_secs(60), async {
             tokio::select! {
-                again = queue.take_for_worker(5, &[]) => again,
+                redelivered = queue.dequeue_for_worker(5, &[]) => redelivered,
                 () = queue.run_timers() => unreachable!("run_timers never returns"),
             }
         });
-        let again = timely.await.expect("it is redelivered before the nack timeout");
-        assert_eq!(again.evaluation.id, id);
+        let redelivered = redelivery.await.expect("it is redelivered before the nack timeout");
+        assert_eq!(redelivered.evaluation.id, id);
         assert!(queue.acknowledge(id, lost.token).is_err(), "the first delivery is stale");
-        queue.acknowledge(id, again.token).unwrap();
+        queue.acknowledge(id, redelivered.token).unwrap();
     }
 
     #[tokio::test]
     async fn the_nack_timer_resumes_when_a_call_is_cancelled() {
         let (queue, id) = queue();
-        let delivery = queue.take().await;
-        let due = |queue: &Queue| queue.lock().broker.next_due();
-        let previous = due(&queue);
+        let delivery = queue.dequeue().await;
+        let next_deadline = |queue: &Queue| queue.lock().broker.next_due();
+        let previous = next_deadline(&queue);
         let pause_guard = queue.pause_guard(id, delivery.token).unwrap();
-        assert!(previous.is_some() && due(&queue).is_none());
+        assert!(previous.is_some() && next_deadline(&queue).is_none());
         drop(pause_guard);
-        assert!(due(&queue).is_some());
-        queue.pause_guard(id, delivery.token).unwrap().end().unwrap();
+        assert!(next_deadline(&queue).is_some());
+        queue.pause_guard(id, delivery.token).unwrap().resume().unwrap();
         queue.acknowledge(id, delivery.token).unwrap();
     }
 }

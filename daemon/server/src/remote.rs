@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nomadd_rpc::{
-    Acknowledged, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationDoneRequest, EvaluationsWriteRequest,
+    Acknowledged, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationsWriteRequest,
     KeyringWrapRequest, Method, PlanSubmitRequest, RpcError, decode, encode,
 };
 
@@ -20,14 +20,14 @@ const MAX_DEQUEUE_WAIT: Duration = Duration::from_secs(5);
 const TERM_SHIFT: u32 = 40;
 
 /// Handles a Raft message.
-pub(crate) async fn raft(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
-    server.raft().answer(method, request).await
+pub(crate) async fn handle_raft(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+    server.raft().handle_rpc(method, request).await
 }
 
 /// Handles a follower worker's request on the leader.
-pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     let leadership = server.raft().leadership().borrow().clone();
-    if !leadership.leading {
+    if !leadership.is_leader {
         return Err(RpcError::NoLeader);
     }
     let term = leadership.term;
@@ -35,7 +35,7 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
         if wire_token >> TERM_SHIFT == term & (u64::MAX >> TERM_SHIFT) {
             Ok(Token(wire_token & ((1 << TERM_SHIFT) - 1)))
         } else {
-            Err(stale(StaleDelivery))
+            Err(stale_delivery_error(StaleDelivery))
         }
     };
     match method {
@@ -43,12 +43,12 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
             let EvaluationDequeueRequest { wait, worker, schedulers } = decode(request)?;
             let next = async {
                 match worker {
-                    0 => server.queue().take_matching(&schedulers).await,
-                    worker => server.queue().take_for_worker(worker, &schedulers).await,
+                    0 => server.queue().dequeue_matching(&schedulers).await,
+                    worker => server.queue().dequeue_for_worker(worker, &schedulers).await,
                 }
             };
-            let taken = tokio::time::timeout(wait.to_std().min(MAX_DEQUEUE_WAIT), next).await;
-            let response = match taken {
+            let dequeued = tokio::time::timeout(wait.to_std().min(MAX_DEQUEUE_WAIT), next).await;
+            let response = match dequeued {
                 Ok(delivery) => {
                     // This server may have lost the leadership and won it again while the worker waited.
                     let term = server.raft().leadership().borrow().term;
@@ -62,23 +62,23 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
             };
             Ok(encode(&response)?)
         }
-        Method::EvaluationAcknowledge => {
-            let EvaluationDoneRequest { id, token: wire_token } = decode(request)?;
-            server.queue().acknowledge(id, token(wire_token)?).map_err(stale)?;
+        Method::EvaluationAck => {
+            let EvaluationAckRequest { id, token: wire_token } = decode(request)?;
+            server.queue().acknowledge(id, token(wire_token)?).map_err(stale_delivery_error)?;
             Ok(encode(&Acknowledged::default())?)
         }
-        Method::EvaluationRefuse => {
-            let EvaluationDoneRequest { id, token: wire_token } = decode(request)?;
-            server.queue().nack(id, token(wire_token)?).map_err(stale)?;
+        Method::EvaluationNack => {
+            let EvaluationAckRequest { id, token: wire_token } = decode(request)?;
+            server.queue().nack(id, token(wire_token)?).map_err(stale_delivery_error)?;
             Ok(encode(&Acknowledged::default())?)
         }
         Method::PlanSubmit => {
             let PlanSubmitRequest { id, token: wire_token, plan, evaluations } = decode(request)?;
             let token = token(wire_token)?;
             // Pause the nack timer during the commit, but only for as long as the worker waits for it.
-            let pause_guard = server.queue().pause_guard(id, token).map_err(stale)?;
+            let pause_guard = server.queue().pause_guard(id, token).map_err(stale_delivery_error)?;
             let written = server.plans().write(Submission { plan, evaluations }).await;
-            pause_guard.end().map_err(stale)?;
+            pause_guard.resume().map_err(stale_delivery_error)?;
             Ok(encode(&written.map_err(to_rpc_error)?)?)
         }
         Method::EvaluationsWrite => {
@@ -87,7 +87,7 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
             // committed.
             let _pause_guard = match wire_token {
                 0 => None,
-                wire_token => Some(server.queue().pause_guard(id, token(wire_token)?).map_err(stale)?),
+                wire_token => Some(server.queue().pause_guard(id, token(wire_token)?).map_err(stale_delivery_error)?),
             };
             if reblock_if_unchanged(server, &evaluations) {
                 return Ok(encode(&Acknowledged { index: server.state().index() })?);
@@ -100,18 +100,18 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
 }
 
 /// Handles a request for root keys.
-pub(crate) async fn keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+pub(crate) async fn handle_keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     let request: KeyringWrapRequest = decode(request)?;
     // Any server returns keys, because a new leader may lack one. Only the leader stores wrapped keys.
-    if !request.wrapped.is_empty() && !server.leads() {
+    if !request.wrapped.is_empty() && !server.is_leader() {
         return Err(RpcError::NoLeader);
     }
     let response = keyring::replication::serve(server, request).await.map_err(to_rpc_error)?;
     Ok(encode(&response)?)
 }
 
-fn stale(stale: StaleDelivery) -> RpcError {
-    RpcError::Refused(stale.to_string())
+fn stale_delivery_error(error: StaleDelivery) -> RpcError {
+    RpcError::Refused(error.to_string())
 }
 
 /// Converts an endpoint error to an RPC error.

@@ -43,14 +43,14 @@ impl RpcService {
         Self(Arc::new(Inner { server, nodes, http: OnceLock::new() }))
     }
     /// Sets the handler that serves the HTTP API on tunnels. Until then, tunnels are rejected.
-    pub fn serve_http(&self, serve: ServeHttp) {
+    pub fn set_http_handler(&self, serve: ServeHttp) {
         // The agent sets this once at startup.
         let _already_set = self.0.http.set(serve);
     }
 
     async fn handle_node_call(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         let inner = &self.0;
-        if inner.server.leads() {
+        if inner.server.is_leader() {
             return inner.nodes.call(peer, method, request).await;
         }
         let leader = inner.server.leader_connection()?;
@@ -64,35 +64,35 @@ impl RpcService {
             | Method::RaftVote
             | Method::RaftPreVote
             | Method::RaftSnapshot
-            | Method::RaftTransfer => remote::raft(server, method, request).await,
+            | Method::RaftControl => remote::handle_raft(server, method, request).await,
             Method::ServerHello => {
                 let ServerHelloRequest { id, region, bootstrap } = decode(request)?;
                 let local_region = &server.config().region;
                 if bootstrap && region != *local_region {
                     return Err(RpcError::Refused(format!("this server is in region {local_region}, not {region}")));
                 }
-                let promised = bootstrap && server.promise_bootstrap(id);
-                Ok(encode(&ServerHelloResponse { promised, ..self.hello_response() })?)
+                let bootstrap_promised = bootstrap && server.promise_bootstrap(id);
+                Ok(encode(&ServerHelloResponse { bootstrap_promised, ..self.hello_response() })?)
             }
             Method::ReadIndex => {
                 let index = server.raft().read_barrier().await.map_err(|_| RpcError::NoLeader)?;
                 Ok(encode(&ReadIndexResponse { index })?)
             }
-            Method::NodeHere => Ok(encode(&probe::serve(server, decode(request)?).await?)?),
-            Method::NodeSilent => Ok(encode(&keepalive::handle_report(server, &decode(request)?)?)?),
+            Method::NodeConnection => Ok(encode(&probe::handle_peer_query(server, decode(request)?).await?)?),
+            Method::NodeUnresponsive => Ok(encode(&keepalive::handle_report(server, &decode(request)?)?)?),
             Method::EvaluationDequeue
-            | Method::EvaluationAcknowledge
-            | Method::EvaluationRefuse
+            | Method::EvaluationAck
+            | Method::EvaluationNack
             | Method::EvaluationsWrite
-            | Method::PlanSubmit => remote::scheduling(server, method, request).await,
+            | Method::PlanSubmit => remote::handle_scheduling(server, method, request).await,
             Method::NodeVolumeResult => {
                 let result: NodeVolumeResult = decode(request)?;
                 self.authenticate(result.node_id, SecretId(result.secret.0))?;
-                dispatch::take_result(server, result).await?;
+                dispatch::handle_result(server, result).await?;
                 Ok(encode(&Acknowledged::default())?)
             }
             Method::NodeWitness | Method::NodeHosts | Method::WitnessRelay => {
-                hosts::call(server, method, request).await
+                hosts::handle_call(server, method, request).await
             }
             Method::NodeSignIdentity => {
                 let request: NodeIdentityRequest = decode(request)?;
@@ -107,9 +107,9 @@ impl RpcService {
                 server.signing_key_demand().set();
                 Ok(encode(&Acknowledged::default())?)
             }
-            Method::KvWrite if server.leads() => Ok(encode(&kv::service::write(server, decode(request)?).await)?),
+            Method::KvWrite if server.is_leader() => Ok(encode(&kv::service::write(server, decode(request)?).await)?),
             Method::KvWrite => server.leader_connection()?.call(method, request.to_vec()).await,
-            Method::KeyringWrap => remote::keyring(server, request).await,
+            Method::KeyringWrap => remote::handle_keyring(server, request).await,
             other => Err(RpcError::Refused(format!("{other} is not a call that this server handles"))),
         }
     }
@@ -117,7 +117,7 @@ impl RpcService {
     /// Checks a node's secret. A server that has not applied the node's registration yet asks it to retry.
     fn authenticate(&self, id: NodeId, secret: SecretId) -> Result<(), RpcError> {
         match self.0.server.state().node_secret(id) {
-            Some(known) if known == secret => Ok(()),
+            Some(stored) if stored == secret => Ok(()),
             Some(_) => Err(RpcError::Refused(format!("node {id} failed to authenticate: its secret does not match"))),
             None => Err(RpcError::Busy),
         }
@@ -140,12 +140,12 @@ impl RpcService {
             region: config.region.clone(),
             datacenter: config.datacenter.clone(),
             version: config.version.clone(),
-            expect: config.expect,
+            bootstrap_expect: config.bootstrap_expect,
             leader: configuration.members.iter().find(|member| member.leader).map(address),
             members: configuration.members.iter().map(address).collect(),
             bootstrapped: !configuration.members.is_empty(),
-            promised: false,
-            commands: server.raft().commands().number(),
+            bootstrap_promised: false,
+            command_set: server.raft().command_set().number(),
         }
     }
 }
@@ -201,7 +201,7 @@ impl Service for RpcService {
                 let NodeControlRequest { node_id, secret } = decode(request)?;
                 self.authenticate(node_id, SecretId(secret.0))?;
                 let link = peer.link.clone();
-                let number = server.streams().open(node_id, updates.clone(), link.clone());
+                let stream_id = server.streams().open(node_id, updates.clone(), link.clone());
                 let task_server = server.clone();
                 server.runtime().tasks.spawn(TaskKind::ClientStream, async move {
                     let probing = async {
@@ -212,7 +212,7 @@ impl Service for RpcService {
                         () = updates.closed() => {}
                         () = probing => {}
                     }
-                    keepalive::handle_stream_end(&task_server, node_id, number, link).await;
+                    keepalive::handle_stream_end(&task_server, node_id, stream_id, link).await;
                 });
                 Ok(())
             }

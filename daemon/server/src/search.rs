@@ -7,10 +7,10 @@ use nomadd_state::State;
 
 use crate::error::{EndpointError, EndpointResult};
 
-pub use fuzzy::{fuzzy, fuzzy_where, fuzzy_with};
+pub use fuzzy::{fuzzy, fuzzy_filtered, fuzzy_with_config};
 
 /// The maximum number of matches per context.
-const LIMIT: usize = 20;
+const MAX_MATCHES: usize = 20;
 
 /// Nomad's search contexts, in the order of `all`.
 const CONTEXTS: [&str; 12] = [
@@ -30,7 +30,7 @@ const CONTEXTS: [&str; 12] = [
 
 /// A search result, as the ACL check sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct Object<'a> {
+pub struct SearchObject<'a> {
     /// Nomad's name of its kind, such as `jobs` or `vars`.
     pub context: &'a str,
     /// The namespace; empty for an object that has none.
@@ -40,36 +40,36 @@ pub struct Object<'a> {
 }
 
 /// Returns whether the caller may see an object.
-pub type Visible<'a> = &'a dyn Fn(&Object<'_>) -> bool;
+pub type VisibilityFilter<'a> = &'a dyn Fn(&SearchObject<'_>) -> bool;
 
 /// The objects of one context that are searched: those of the requested namespace that the caller may see.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     context: &'a str,
     namespace: &'a str,
-    visible: Visible<'a>,
+    visible: VisibilityFilter<'a>,
 }
 
 impl Scope<'_> {
-    fn has(self, namespace: &str, id: &str) -> bool {
+    fn contains(self, namespace: &str, id: &str) -> bool {
         (self.namespace == "*" || namespace.is_empty() || namespace == self.namespace)
-            && (self.visible)(&Object { context: self.context, namespace, id })
+            && (self.visible)(&SearchObject { context: self.context, namespace, id })
     }
 }
 
 /// Finds IDs with a prefix, in one context or in all. `namespace` may be `*`.
 pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> EndpointResult<SearchResponse> {
-    prefix_where(state, namespace, request, &|_| true)
+    prefix_filtered(state, namespace, request, &|_| true)
 }
 
 /// [`prefix`] among what the caller may see. Hidden objects do not count towards the limit, or truncation would reveal them.
-pub fn prefix_where(
+pub fn prefix_filtered(
     state: &State,
     namespace: &str,
     request: &SearchRequest,
-    visible: Visible<'_>,
+    visible: VisibilityFilter<'_>,
 ) -> EndpointResult<SearchResponse> {
-    let contexts = contexts(&request.context)?;
+    let contexts = parse_contexts(&request.context)?;
     let mut response = SearchResponse::default();
     for context in contexts {
         let (matches, truncated) = search_context(state, Scope { context, namespace, visible }, &request.prefix);
@@ -80,7 +80,7 @@ pub fn prefix_where(
 }
 
 /// The contexts that a request names.
-fn contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
+fn parse_contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
     if matches!(context, "" | "all") {
         return Ok(CONTEXTS.to_vec());
     }
@@ -98,8 +98,8 @@ fn contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
 }
 
 fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>, bool) {
-    let is_in_scope = |object_namespace: &str| scope.has(object_namespace, "");
-    let is_named = |name: &&String| name.starts_with(prefix) && scope.has("", name);
+    let is_in_scope = |object_namespace: &str| scope.contains(object_namespace, "");
+    let name_matches = |name: &&String| name.starts_with(prefix) && scope.contains("", name);
     match scope.context {
         "jobs" if scope.namespace != "*" => {
             let found = state.jobs_by_prefix(scope.namespace, prefix).filter(|job| is_in_scope(&job.namespace));
@@ -109,12 +109,12 @@ fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>
             let found = state.jobs().filter(|job| job.id.starts_with(prefix) && is_in_scope(&job.namespace));
             take_limited(found.map(|job| job.id.to_string()))
         }
-        "node_pools" => take_limited(state.node_pools().map(|pool| &pool.name).filter(is_named).cloned()),
-        "namespaces" => take_limited(state.namespaces().map(|found| &found.name).filter(is_named).cloned()),
+        "node_pools" => take_limited(state.node_pools().map(|pool| &pool.name).filter(name_matches).cloned()),
+        "namespaces" => take_limited(state.namespaces().map(|found| &found.name).filter(name_matches).cloned()),
         "plugins" | "volumes" | "host_volumes" | "vars" => {
-            take_limited(storage(state, scope).map(|found| found.id).filter(|id| id.starts_with(prefix)))
+            take_limited(storage_objects(state, scope).map(|found| found.id).filter(|id| id.starts_with(prefix)))
         }
-        _ if !is_hexadecimal(prefix) => (Vec::new(), false),
+        _ if !is_uuid_prefix(prefix) => (Vec::new(), false),
         "allocs" => {
             let found = state.allocations_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
             take_limited(found.map(|found| found.id.to_string()))
@@ -140,7 +140,7 @@ fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>
 }
 
 /// A plugin, volume or variable, as searches see it.
-struct Named {
+struct NamedObject {
     id: String,
     name: String,
     /// Empty for a plugin.
@@ -148,36 +148,40 @@ struct Named {
 }
 
 /// The objects of the contexts `plugins`, `volumes`, `host_volumes` and `vars`.
-fn storage<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item = Named> + use<'a> {
-    let named = |id: &str, name: &str, object_namespace: &str| Named {
+fn storage_objects<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item = NamedObject> + use<'a> {
+    let named = |id: &str, name: &str, object_namespace: &str| NamedObject {
         id: id.to_owned(),
         name: name.to_owned(),
         namespace: object_namespace.to_owned(),
     };
-    let all: Box<dyn Iterator<Item = Named>> = match scope.context {
+    let objects: Box<dyn Iterator<Item = NamedObject>> = match scope.context {
         "plugins" => Box::new(state.csi_plugins().into_keys().map(move |id| named(&id, &id, ""))),
         "volumes" => Box::new(
-            state.csi_volumes().map(move |found| named(&found.volume.id, &found.volume.id, &found.volume.namespace)),
+            state
+                .csi_volumes()
+                .map(move |stored| named(&stored.volume.id, &stored.volume.id, &stored.volume.namespace)),
         ),
         "host_volumes" => Box::new(
-            state.host_volumes().map(move |found| named(&found.volume.id, &found.volume.name, &found.volume.namespace)),
+            state
+                .host_volumes()
+                .map(move |stored| named(&stored.volume.id, &stored.volume.name, &stored.volume.namespace)),
         ),
         _ => Box::new(
-            state.variables().map(move |found| named(&found.meta.path, &found.meta.path, &found.meta.namespace)),
+            state.variables().map(move |stored| named(&stored.meta.path, &stored.meta.path, &stored.meta.namespace)),
         ),
     };
-    all.filter(move |found| scope.has(&found.namespace, &found.id))
+    objects.filter(move |stored| scope.contains(&stored.namespace, &stored.id))
 }
 
 fn take_limited(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {
-    let mut found: Vec<_> = found.take(LIMIT + 1).collect();
-    let truncated = found.len() > LIMIT;
-    found.truncate(LIMIT);
+    let mut found: Vec<_> = found.take(MAX_MATCHES + 1).collect();
+    let truncated = found.len() > MAX_MATCHES;
+    found.truncate(MAX_MATCHES);
     (found, truncated)
 }
 
 /// Whether a string can be the prefix of a UUID.
-fn is_hexadecimal(prefix: &str) -> bool {
+fn is_uuid_prefix(prefix: &str) -> bool {
     prefix.len() <= 36 && prefix.bytes().all(|c| c.is_ascii_hexdigit() || c == b'-')
 }
 
@@ -211,37 +215,37 @@ mod tests {
         state
     }
 
-    fn ask(context: &str, text: &str) -> EndpointResult<SearchResponse> {
+    fn prefix_search(context: &str, text: &str) -> EndpointResult<SearchResponse> {
         let request = SearchRequest { context: context.into(), prefix: text.into(), ..SearchRequest::default() };
         prefix(&state(), "default", &request)
     }
 
     #[test]
     fn a_prefix_finds_ids_of_one_kind_or_of_all() {
-        assert_eq!(ask("jobs", "we").unwrap().matches["jobs"].as_deref().unwrap(), ["web", "website"]);
+        assert_eq!(prefix_search("jobs", "we").unwrap().matches["jobs"].as_deref().unwrap(), ["web", "website"]);
         assert_eq!(
-            ask("nodes", "2").unwrap().matches["nodes"].as_deref().unwrap(),
+            prefix_search("nodes", "2").unwrap().matches["nodes"].as_deref().unwrap(),
             ["23232323-2323-2323-2323-232323232323"]
         );
-        let all = ask("all", "web").unwrap();
+        let all = prefix_search("all", "web").unwrap();
         assert_eq!((all.matches.len(), all.truncations.len()), (12, 12));
         assert!(all.matches["nodes"].is_none(), "nodes are not matched by name");
-        assert_eq!(ask("jbos", "x").unwrap_err().status, 400);
+        assert_eq!(prefix_search("jbos", "x").unwrap_err().status, 400);
     }
 
     #[test]
-    fn fuzzy_search_ranks_earlier_matches_first_and_names_their_place() {
-        let ask = |text: &str| {
+    fn fuzzy_search_ranks_earlier_matches_first_and_reports_their_scope() {
+        let fuzzy_search = |text: &str| {
             let request =
                 FuzzySearchRequest { context: "all".into(), text: text.into(), ..FuzzySearchRequest::default() };
             fuzzy(&state(), "default", &request)
         };
-        let found = ask("WEB").unwrap();
+        let found = fuzzy_search("WEB").unwrap();
         let names: Vec<_> = found.matches["jobs"].iter().map(|found| found.id.as_str()).collect();
         assert_eq!(names, ["web", "website"]);
         assert_eq!(found.matches["services"][0].scope, ["default", "web", "g"]);
         assert_eq!(found.matches["nodes"][0].id, "webhost");
-        let error = ask("w").unwrap_err();
+        let error = fuzzy_search("w").unwrap_err();
         assert_eq!(error.message, "fuzzy search query must be at least 2 characters, got 1");
     }
 }

@@ -14,13 +14,13 @@ use nomadd_state::{Command, CommandSet, State, WatchKey};
 use tokio::sync::{Notify, RwLock, watch};
 
 use crate::acl::AclState;
-use crate::applier::Plans;
-use crate::batch::Batch;
+use crate::applier::PlanWriter;
+use crate::batch::BatchQueue;
 use crate::config::Config;
 use crate::error::{EndpointError, EndpointResult};
 use crate::events::{self, Events};
-use crate::jobs::Dispatches;
-use crate::keyring::signing_key::Demand;
+use crate::jobs::DispatchWriter;
+use crate::keyring::signing_key::KeyRequest;
 use crate::keyring::{self, Keystore, KeystoreError};
 use crate::leader;
 use crate::liveness::{Liveness, OutageTracker};
@@ -34,7 +34,7 @@ use crate::streams::Streams;
 use crate::variables::locks::Renewals;
 use crate::volumes::Coordinator;
 use crate::worker::pool::WorkerConfig;
-use crate::worker::{self, Evaluations};
+use crate::worker::{self, EvaluationWrites};
 
 /// The number of writes of each kind that may be queued.
 const BATCH_QUEUE_CAPACITY: usize = 4096;
@@ -61,17 +61,17 @@ struct ServerInner {
     runtime: Runtime,
     queue: Queue,
     workers: watch::Sender<WorkerConfig>,
-    plans: Batch<Plans>,
-    evaluations: Batch<Evaluations>,
-    client_updates: Batch<ClientUpdates>,
-    node_events: Batch<NodeEventBatch>,
-    dispatches: Batch<Dispatches>,
+    plans: BatchQueue<PlanWriter>,
+    evaluations: BatchQueue<EvaluationWrites>,
+    client_updates: BatchQueue<ClientUpdates>,
+    node_events: BatchQueue<NodeEventBatch>,
+    dispatches: BatchQueue<DispatchWriter>,
     liveness: Mutex<Liveness>,
     outage_tracker: Mutex<OutageTracker>,
     /// Wakes the heartbeat loop.
     liveness_wake: Notify,
     keystore: Keystore,
-    signing_key_demand: Demand,
+    signing_key_demand: KeyRequest,
     acl: AclState,
     events: Events,
     peers: Peers,
@@ -85,20 +85,20 @@ struct ServerInner {
     /// The servers that do not support this server's command set, as of the leader's last check.
     outdated_servers: ArcSwap<Vec<String>>,
     /// Counts how often the whole state was replaced.
-    replaced: watch::Sender<u64>,
+    state_replacements: watch::Sender<u64>,
 }
 
 impl Server {
     /// Starts a server on an open Raft log. It starts the leader's loops when it is elected.
     pub fn start(config: Config, raft: Raft, runtime: Runtime) -> Result<Self, StartError> {
         let keystore = Keystore::open(&config.directory, config.id.clone())?;
-        let plans = Plans { raft: raft.clone(), seeds: runtime.seeds.clone() };
-        let (plans, write_plans) = Batch::new(plans, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let (evaluations, write_evaluations) = Batch::new(Evaluations, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let plans = PlanWriter { raft: raft.clone(), seeds: runtime.seeds.clone() };
+        let (plans, write_plans) = BatchQueue::new(plans, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (evaluations, write_evaluations) = BatchQueue::new(EvaluationWrites, raft.clone(), BATCH_QUEUE_CAPACITY);
         let updates = ClientUpdates { raft: raft.clone(), runtime: runtime.clone() };
-        let (client_updates, write_updates) = Batch::new(updates, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let (node_events, write_node_events) = Batch::new(NodeEventBatch, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let (dispatches, write_dispatches) = Batch::new(Dispatches, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (client_updates, write_updates) = BatchQueue::new(updates, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (node_events, write_node_events) = BatchQueue::new(NodeEventBatch, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (dispatches, write_dispatches) = BatchQueue::new(DispatchWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let server = Self(Arc::new(ServerInner {
             queue: Queue::new(config.broker, runtime.clock.clone()),
             workers: watch::Sender::new(WorkerConfig::new(&config)),
@@ -111,9 +111,9 @@ impl Server {
             outage_tracker: Mutex::default(),
             liveness_wake: Notify::new(),
             keystore,
-            signing_key_demand: Demand::default(),
+            signing_key_demand: KeyRequest::default(),
             acl: AclState::default(),
-            peers: Peers::new(config.dial.clone()),
+            peers: Peers::new(config.dialer.clone()),
             events: Events::default(),
             streams: Streams::default(),
             inboxes: Inboxes::default(),
@@ -121,7 +121,7 @@ impl Server {
             volumes: Coordinator::default(),
             plan_retry_lock: RwLock::new(()),
             outdated_servers: ArcSwap::default(),
-            replaced: watch::Sender::new(0),
+            state_replacements: watch::Sender::new(0),
             leader_tasks: ArcSwap::from_pointee(runtime.tasks.child()),
             config,
             raft,
@@ -132,9 +132,9 @@ impl Server {
         runtime.tasks.spawn(TaskKind::PlanApplier, write_updates);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_node_events);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_dispatches);
-        server.start_loop("event-buffer", events::follow);
-        server.start_loop("node-inboxes", inbox::fill);
-        runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", leader::follow_leadership(server.clone()));
+        server.start_loop("event-buffer", events::ingest_loop);
+        server.start_loop("node-inboxes", inbox::deliver_changes);
+        runtime.tasks.spawn_critical(TaskKind::LeaderLoop, "leadership", leader::follow_leadership(server.clone()));
         if server.can_dial_peers() {
             server.start_loop("keepalive-watcher", keepalive::watch);
             server.start_loop("root-key-replication", keyring::replication::run);
@@ -202,12 +202,12 @@ impl Server {
     }
 
     /// Whether this server is the leader and accepts writes, which it does not during a leadership transfer.
-    pub fn leads(&self) -> bool {
-        self.0.raft.leads()
+    pub fn is_leader(&self) -> bool {
+        self.0.raft.is_leader()
     }
     /// Whether this server is the leader, including during a leadership transfer, which may fail.
-    pub(crate) fn is_leading(&self) -> bool {
-        self.0.raft.leadership().borrow().leading
+    pub(crate) fn is_leader_or_transferring(&self) -> bool {
+        self.0.raft.leadership().borrow().is_leader
     }
     /// The wall clock time.
     pub(crate) fn now(&self) -> Time {
@@ -223,14 +223,14 @@ impl Server {
     pub(crate) async fn commit(&self, command: Command) -> EndpointResult<Committed> {
         let committed = self.propose(command).await?;
         match committed.response.refused() {
-            Some(refused) => Err(refused.clone().into()),
+            Some(rejection) => Err(rejection.clone().into()),
             None => Ok(committed),
         }
     }
 
     /// Commits a command, and leaves a rejection by `apply` in the response.
     pub(crate) async fn propose(&self, command: Command) -> EndpointResult<Committed> {
-        self.await_command_set(command.since()).await;
+        self.await_command_set(command.required_set()).await;
         self.0.raft.propose(command).await.map_err(|error| self.explain_command_set_error(error))
     }
 
@@ -239,11 +239,11 @@ impl Server {
     /// with the reason.
     pub(crate) async fn await_command_set(&self, needed: CommandSet) {
         let is_pending = || {
-            let (state, local_set) = (self.state(), self.0.raft.commands());
+            let (state, local_set) = (self.state(), self.0.raft.command_set());
             state.command_set() < local_set
                 && (state.cluster_id().is_none() || (state.command_set() < needed && needed <= local_set))
                 && self.0.outdated_servers.load().is_empty()
-                && self.leads()
+                && self.is_leader()
         };
         for _ in 0..COMMAND_SET_CHECKS {
             if !is_pending() {
@@ -280,19 +280,19 @@ impl Server {
     pub(crate) fn workers(&self) -> &watch::Sender<WorkerConfig> {
         &self.0.workers
     }
-    pub(crate) fn plans(&self) -> &Batch<Plans> {
+    pub(crate) fn plans(&self) -> &BatchQueue<PlanWriter> {
         &self.0.plans
     }
-    pub(crate) fn evaluations(&self) -> &Batch<Evaluations> {
+    pub(crate) fn evaluations(&self) -> &BatchQueue<EvaluationWrites> {
         &self.0.evaluations
     }
-    pub(crate) fn client_updates(&self) -> &Batch<ClientUpdates> {
+    pub(crate) fn client_updates(&self) -> &BatchQueue<ClientUpdates> {
         &self.0.client_updates
     }
-    pub(crate) fn node_events(&self) -> &Batch<NodeEventBatch> {
+    pub(crate) fn node_events(&self) -> &BatchQueue<NodeEventBatch> {
         &self.0.node_events
     }
-    pub(crate) fn dispatches(&self) -> &Batch<Dispatches> {
+    pub(crate) fn dispatches(&self) -> &BatchQueue<DispatchWriter> {
         &self.0.dispatches
     }
     pub(crate) fn lock_renewals(&self) -> &Renewals {
@@ -304,7 +304,7 @@ impl Server {
     pub(crate) fn acl(&self) -> &AclState {
         &self.0.acl
     }
-    pub(crate) fn signing_key_demand(&self) -> &Demand {
+    pub(crate) fn signing_key_demand(&self) -> &KeyRequest {
         &self.0.signing_key_demand
     }
     pub(crate) fn keystore(&self) -> &Keystore {
@@ -317,7 +317,7 @@ impl Server {
         self.0.outage_tracker.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Records that the cluster has a leader.
-    pub(crate) fn record_leader(&self) {
+    pub(crate) fn record_leader_seen(&self) {
         let (index, now) = (self.state().index(), self.monotonic_now());
         self.outage_tracker().record_leader_seen(index, now);
     }
@@ -340,13 +340,13 @@ impl Server {
     }
     /// Notifies the leader's loops that the state was replaced.
     pub(crate) fn notify_state_replaced(&self) {
-        self.0.replaced.send_modify(|count| *count += 1);
+        self.0.state_replacements.send_modify(|count| *count += 1);
     }
     pub(crate) fn plan_retry_lock(&self) -> &RwLock<()> {
         &self.0.plan_retry_lock
     }
     pub(crate) fn watch_state_replaced(&self) -> watch::Receiver<u64> {
-        self.0.replaced.subscribe()
+        self.0.state_replacements.subscribe()
     }
     /// The leader's tasks of the current term.
     pub(crate) fn leader_tasks(&self) -> Arc<Tasks> {

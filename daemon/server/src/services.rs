@@ -13,6 +13,6 @@ pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, name: &s
     match committed.response.refused() {
         None => Ok(committed.index),
         Some(Refused::NotFound { .. }) => Err(EndpointError::not_found("service registration not found")),
-        Some(refused) => Err(refused.clone().into()),
+        Some(rejection) => Err(rejection.clone().into()),
     }
 }

@@ -25,5 +25,5 @@ pub fn regions(server: &Server) -> Vec<String> {
 
 /// Whether there is a leader that this server is in contact with.
 pub fn has_leader(server: &Server) -> bool {
-    server.raft().knows_leader()
+    server.raft().has_leader()
 }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nomadd_model::NodeId;
-use nomadd_rpc::{Link, LinkEnd, NodeOrder, Reachability, RpcError, Tunnel, encode};
+use nomadd_rpc::{Link, LinkEnd, NodeControlMessage, Reachability, RpcError, Tunnel, encode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -29,29 +29,29 @@ const REOPEN_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often an unresponsive node is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node is reported after its stream has ended.
-const LOST_RETENTION: Duration = Duration::from_secs(30);
+const ENDED_STREAM_RETENTION: Duration = Duration::from_secs(30);
 
 /// A node that is or was connected to this server and sends no keepalives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SilentNode {
+pub(crate) struct UnresponsiveNode {
     pub node: NodeId,
     /// The time since its last message.
-    pub quiet: Duration,
+    pub idle_time: Duration,
     /// How its connection ended; `None` while it is still open.
     pub end: Option<LinkEnd>,
 }
 
-struct Open {
-    number: u64,
-    orders: mpsc::Sender<Vec<u8>>,
+struct OpenStream {
+    stream_id: u64,
+    requests: mpsc::Sender<Vec<u8>>,
     link: Link,
     last_reported: Option<Instant>,
 }
 
-struct Lost {
+struct EndedStream {
     end: LinkEnd,
-    last_heard: Instant,
-    ended: Instant,
+    last_message_at: Instant,
+    ended_at: Instant,
     last_reported: Option<Instant>,
 }
 
@@ -61,16 +61,16 @@ pub struct Streams(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    last: u64,
-    nodes: BTreeMap<NodeId, Open>,
+    last_stream_id: u64,
+    nodes: BTreeMap<NodeId, OpenStream>,
     /// Nodes whose connection ended and that have not reconnected here.
-    lost: BTreeMap<NodeId, Lost>,
+    ended_streams: BTreeMap<NodeId, EndedStream>,
     /// Nodes whose HTTP port was reachable from here when they opened their stream.
     reachable: BTreeSet<NodeId>,
     /// The end of this process's last stall. Keepalives missed before that time do not count.
     stalled_until: Option<Instant>,
     pending_tunnels: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<Tunnel>)>,
-    operations: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<OperationResult>)>,
+    pending_operations: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<OperationResult>)>,
 }
 
 /// Removes a tunnel request when its caller stops waiting, including by cancellation.
@@ -97,40 +97,40 @@ impl Streams {
     }
 
     /// Registers a node's stream, replacing an older one. Returns the stream's ID.
-    pub(crate) fn open(&self, node: NodeId, orders: mpsc::Sender<Vec<u8>>, link: Link) -> u64 {
+    pub(crate) fn open(&self, node: NodeId, requests: mpsc::Sender<Vec<u8>>, link: Link) -> u64 {
         let mut inner = self.lock();
-        inner.last += 1;
-        let number = inner.last;
-        inner.nodes.insert(node, Open { number, orders, link, last_reported: None });
-        inner.lost.remove(&node);
-        number
+        inner.last_stream_id += 1;
+        let stream_id = inner.last_stream_id;
+        inner.nodes.insert(node, OpenStream { stream_id, requests, link, last_reported: None });
+        inner.ended_streams.remove(&node);
+        stream_id
     }
 
     /// Removes a stream that has ended. Returns whether it was the node's newest.
-    pub(crate) fn close(&self, node: NodeId, number: u64) -> bool {
+    pub(crate) fn close(&self, node: NodeId, stream_id: u64) -> bool {
         let mut inner = self.lock();
-        let newest = inner.nodes.get(&node).is_some_and(|open| open.number == number);
-        if newest {
+        let is_newest = inner.nodes.get(&node).is_some_and(|open| open.stream_id == stream_id);
+        if is_newest {
             inner.nodes.remove(&node);
         }
-        newest
+        is_newest
     }
 
     /// Records that a node's connection has ended after its stream.
-    pub(crate) fn record_disconnect(&self, node: NodeId, end: LinkEnd, quiet: Duration) {
+    pub(crate) fn record_disconnect(&self, node: NodeId, end: LinkEnd, idle_time: Duration) {
         let mut inner = self.lock();
         if !inner.nodes.contains_key(&node) {
-            let ended = Instant::now();
-            let last_heard = ended.checked_sub(quiet).unwrap_or(ended);
-            inner.lost.insert(node, Lost { end, last_heard, ended, last_reported: None });
+            let ended_at = Instant::now();
+            let last_message_at = ended_at.checked_sub(idle_time).unwrap_or(ended_at);
+            inner.ended_streams.insert(node, EndedStream { end, last_message_at, ended_at, last_reported: None });
         }
     }
 
     /// Records whether a node's HTTP port is reachable from here. Only then does a failed probe mean anything.
-    pub(crate) fn set_reachability(&self, node: NodeId, reach: Reachability) {
+    pub(crate) fn set_reachability(&self, node: NodeId, reachability: Reachability) {
         let mut inner = self.lock();
-        match reach {
-            Reachability::Answers => inner.reachable.insert(node),
+        match reachability {
+            Reachability::Responsive => inner.reachable.insert(node),
             _ => inner.reachable.remove(&node),
         };
     }
@@ -141,7 +141,7 @@ impl Streams {
 
     /// Stops reporting a node.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.lock().lost.remove(&node);
+        self.lock().ended_streams.remove(&node);
     }
 
     /// Records that this process was stalled and could not receive keepalives.
@@ -150,35 +150,41 @@ impl Streams {
     }
 
     /// Returns up to `limit` unresponsive nodes that are due to be reported.
-    pub(crate) fn take_silent_nodes(&self, limit: usize) -> Vec<SilentNode> {
+    pub(crate) fn take_unresponsive_nodes(&self, limit: usize) -> Vec<UnresponsiveNode> {
         let now = Instant::now();
         let mut inner = self.lock();
-        let Inner { nodes, lost, stalled_until, .. } = &mut *inner;
+        let Inner { nodes, ended_streams, stalled_until, .. } = &mut *inner;
         let since_stall = stalled_until.map_or(Duration::MAX, |until| now.duration_since(until));
         let is_report_due = |last_reported: Option<Instant>| {
             last_reported.is_none_or(|last_reported| now.duration_since(last_reported) >= REPORT_INTERVAL)
         };
-        lost.retain(|_, lost| now.duration_since(lost.ended) < LOST_RETENTION);
+        ended_streams.retain(|_, ended_streams| now.duration_since(ended_streams.ended_at) < ENDED_STREAM_RETENTION);
         let open = nodes.iter_mut().filter_map(|(node, open)| {
-            let quiet = open.link.quiet();
-            let missed = SilentNode { node: *node, quiet, end: open.link.end() };
-            (quiet.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
-                .then_some((missed, &mut open.last_reported))
+            let idle_time = open.link.idle_time();
+            let unresponsive = UnresponsiveNode { node: *node, idle_time, end: open.link.end() };
+            (idle_time.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
+                .then_some((unresponsive, &mut open.last_reported))
         });
-        let ended = lost.iter_mut().filter_map(|(node, lost)| {
-            let may_reopen = lost.end == LinkEnd::Closed && now.duration_since(lost.ended) < REOPEN_TIMEOUT;
-            let missed = SilentNode { node: *node, quiet: now.duration_since(lost.last_heard), end: Some(lost.end) };
-            (!may_reopen && is_report_due(lost.last_reported)).then_some((missed, &mut lost.last_reported))
+        let ended = ended_streams.iter_mut().filter_map(|(node, ended_streams)| {
+            let may_reopen =
+                ended_streams.end == LinkEnd::Closed && now.duration_since(ended_streams.ended_at) < REOPEN_TIMEOUT;
+            let unresponsive = UnresponsiveNode {
+                node: *node,
+                idle_time: now.duration_since(ended_streams.last_message_at),
+                end: Some(ended_streams.end),
+            };
+            (!may_reopen && is_report_due(ended_streams.last_reported))
+                .then_some((unresponsive, &mut ended_streams.last_reported))
         });
-        let mut missed: Vec<_> = open.chain(ended).collect();
+        let mut unresponsive: Vec<_> = open.chain(ended).collect();
         // Unreported nodes come first, then those reported longest ago, so that none is starved.
-        missed.sort_by_key(|(_, last_reported)| **last_reported);
-        missed.truncate(limit);
-        let mark_reported = |(missed, last_reported): (SilentNode, &mut Option<Instant>)| {
+        unresponsive.sort_by_key(|(_, last_reported)| **last_reported);
+        unresponsive.truncate(limit);
+        let mark_reported = |(unresponsive, last_reported): (UnresponsiveNode, &mut Option<Instant>)| {
             *last_reported = Some(now);
-            missed
+            unresponsive
         };
-        missed.into_iter().map(mark_reported).collect()
+        unresponsive.into_iter().map(mark_reported).collect()
     }
 
     /// Whether the node is connected here.
@@ -187,12 +193,12 @@ impl Streams {
     }
 
     /// The time since the last message from a connected node.
-    pub(crate) fn quiet(&self, node: NodeId) -> Option<Duration> {
-        self.lock().nodes.get(&node).map(|open| open.link.quiet())
+    pub(crate) fn idle_time(&self, node: NodeId) -> Option<Duration> {
+        self.lock().nodes.get(&node).map(|open| open.link.idle_time())
     }
     /// Whether a node is connected here and sends keepalives.
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
-        self.quiet(node).is_some_and(|quiet| quiet < KEEPALIVE_TIMEOUT)
+        self.idle_time(node).is_some_and(|idle_time| idle_time < KEEPALIVE_TIMEOUT)
     }
 
     /// The nodes that are connected here and send keepalives.
@@ -200,28 +206,28 @@ impl Streams {
         self.lock()
             .nodes
             .iter()
-            .filter(|(_, open)| open.link.quiet() < KEEPALIVE_TIMEOUT)
+            .filter(|(_, open)| open.link.idle_time() < KEEPALIVE_TIMEOUT)
             .map(|(node, _)| *node)
             .collect()
     }
 
     /// Asks a node to open a tunnel on which it serves its HTTP API. `id` must be unique and secret.
     pub async fn open_tunnel(&self, node: NodeId, id: [u8; 16]) -> Result<Tunnel, RpcError> {
-        let order = encode(&NodeOrder::OpenTunnel { id })?;
+        let request = encode(&NodeControlMessage::OpenTunnel { id })?;
         let (sender, receiver) = oneshot::channel();
-        let orders = {
+        let requests = {
             let mut inner = self.lock();
             let Some(open) = inner.nodes.get(&node) else { return Err(RpcError::Unreachable) };
-            let orders = open.orders.clone();
+            let requests = open.requests.clone();
             if inner.pending_tunnels.len() >= MAX_PENDING_TUNNELS {
                 return Err(RpcError::Busy);
             }
             inner.pending_tunnels.insert(id, (node, sender));
-            orders
+            requests
         };
         let _pending = PendingTunnel { streams: self, id };
         let opened = async {
-            orders.send(order).await.map_err(|_| RpcError::Unreachable)?;
+            requests.send(request).await.map_err(|_| RpcError::Unreachable)?;
             receiver.await.map_err(|_| RpcError::Unreachable)
         };
         tokio::time::timeout(TUNNEL_OPEN_TIMEOUT, opened).await.unwrap_or(Err(RpcError::Unreachable))
@@ -229,13 +235,14 @@ impl Streams {
 
     /// Accepts a tunnel that a node opened on request.
     pub(crate) fn accept_tunnel(&self, node: NodeId, id: [u8; 16], tunnel: Tunnel) -> Result<(), RpcError> {
-        let unknown = || RpcError::Refused("this tunnel was not requested, or the request has timed out".to_owned());
+        let not_requested =
+            || RpcError::Refused("this tunnel was not requested, or the request has timed out".to_owned());
         let mut inner = self.lock();
         if inner.pending_tunnels.get(&id).is_none_or(|(owner, _)| *owner != node) {
-            return Err(unknown());
+            return Err(not_requested());
         }
-        let (_, waiting) = inner.pending_tunnels.remove(&id).ok_or_else(unknown)?;
-        waiting.send(tunnel).map_err(|_| unknown())
+        let (_, reply) = inner.pending_tunnels.remove(&id).ok_or_else(not_requested)?;
+        reply.send(tunnel).map_err(|_| not_requested())
     }
 }
 
@@ -253,27 +260,27 @@ mod tests {
     async fn only_the_requested_node_can_open_a_tunnel() {
         let streams = std::sync::Arc::new(Streams::default());
         assert!(matches!(streams.open_tunnel(NODE, [1; 16]).await, Err(RpcError::Unreachable)));
-        let (sender, mut orders) = mpsc::channel(4);
-        let number = streams.open(NODE, sender, link());
-        let ordering = tokio::spawn({
+        let (sender, mut requests) = mpsc::channel(4);
+        let stream_id = streams.open(NODE, sender, link());
+        let opening = tokio::spawn({
             let streams = std::sync::Arc::clone(&streams);
             async move { streams.open_tunnel(NODE, [1; 16]).await.map(|_| ()) }
         });
-        let order: NodeOrder = nomadd_rpc::decode(&orders.recv().await.unwrap()).unwrap();
-        assert_eq!(order, NodeOrder::OpenTunnel { id: [1; 16] });
+        let request: NodeControlMessage = nomadd_rpc::decode(&requests.recv().await.unwrap()).unwrap();
+        assert_eq!(request, NodeControlMessage::OpenTunnel { id: [1; 16] });
         let tunnel = || Box::new(tokio::io::duplex(16).0) as Tunnel;
         assert!(streams.accept_tunnel(NODE, [2; 16], tunnel()).is_err(), "not requested");
         assert!(streams.accept_tunnel(NodeId([4; 16]), [1; 16], tunnel()).is_err(), "requested from another node");
         streams.accept_tunnel(NODE, [1; 16], tunnel()).unwrap();
-        ordering.await.unwrap().unwrap();
+        opening.await.unwrap().unwrap();
         assert!(streams.accept_tunnel(NODE, [1; 16], tunnel()).is_err(), "only once");
-        assert!(streams.close(NODE, number) && !streams.is_connected(NODE));
+        assert!(streams.close(NODE, stream_id) && !streams.is_connected(NODE));
     }
 
     #[tokio::test]
     async fn a_tunnel_request_is_removed_when_its_caller_is_cancelled() {
         let streams = Streams::default();
-        let (sender, _orders) = mpsc::channel(4);
+        let (sender, _requests) = mpsc::channel(4);
         streams.open(NODE, sender, link());
         tokio::select! {
             biased;
@@ -284,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_old_stream_does_not_end_the_new_one() {
+    fn closing_an_old_stream_keeps_the_new_one() {
         let streams = Streams::default();
         let old = streams.open(NODE, mpsc::channel(1).0, link());
         streams.open(NODE, mpsc::channel(1).0, link());
@@ -293,26 +300,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_connection_is_reported_and_a_closed_one_if_it_is_not_reopened() {
+    async fn timed_out_connections_are_reported_and_closed_ones_unless_reopened() {
         let streams = Streams::default();
-        let reports = || streams.take_silent_nodes(8).into_iter().map(|missed| missed.end).collect::<Vec<_>>();
-        let number = streams.open(NODE, mpsc::channel(1).0, link());
+        let reports =
+            || streams.take_unresponsive_nodes(8).into_iter().map(|unresponsive| unresponsive.end).collect::<Vec<_>>();
+        let stream_id = streams.open(NODE, mpsc::channel(1).0, link());
         assert_eq!(reports(), []);
-        assert!(streams.is_live(NODE) && streams.close(NODE, number));
-        streams.record_disconnect(NODE, LinkEnd::Silent, KEEPALIVE_TIMEOUT);
-        assert_eq!(reports(), [Some(LinkEnd::Silent)]);
+        assert!(streams.is_live(NODE) && streams.close(NODE, stream_id));
+        streams.record_disconnect(NODE, LinkEnd::Unresponsive, KEEPALIVE_TIMEOUT);
+        assert_eq!(reports(), [Some(LinkEnd::Unresponsive)]);
         assert_eq!(reports(), [], "reports are rate limited");
         tokio::time::advance(REPORT_INTERVAL).await;
-        assert_eq!(reports(), [Some(LinkEnd::Silent)]);
-        let number = streams.open(NODE, mpsc::channel(1).0, link());
+        assert_eq!(reports(), [Some(LinkEnd::Unresponsive)]);
+        let stream_id = streams.open(NODE, mpsc::channel(1).0, link());
         tokio::time::advance(REPORT_INTERVAL).await;
         assert_eq!(reports(), [], "the node has reconnected");
-        streams.close(NODE, number);
+        streams.close(NODE, stream_id);
         streams.record_disconnect(NODE, LinkEnd::Closed, Duration::ZERO);
         assert_eq!(reports(), []);
         tokio::time::advance(REOPEN_TIMEOUT).await;
         assert_eq!(reports(), [Some(LinkEnd::Closed)]);
-        tokio::time::advance(LOST_RETENTION).await;
+        tokio::time::advance(ENDED_STREAM_RETENTION).await;
         assert_eq!(reports(), []);
     }
 }

@@ -15,9 +15,9 @@ pub use locks::{acquire_lock, release_lock, renew_lock};
 
 /// The outcome of a write.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Written {
+pub enum WriteOutcome {
     /// It was applied.
-    Done {
+    Applied {
         /// The index of the write.
         index: u64,
         /// The variable as it is now; only its namespace and path after a delete.
@@ -40,11 +40,16 @@ pub fn read(
     namespace: &str,
     path: &str,
 ) -> EndpointResult<Option<Variable>> {
-    decrypted(server, state, namespace, path)
+    read_decrypted(server, state, namespace, path)
 }
 
 /// Creates a variable or replaces all its items. With `cas` it must have that modify index, and 0 means that it must not exist.
-pub async fn put(server: &Server, _caller: &Caller, variable: Variable, cas: Option<u64>) -> EndpointResult<Written> {
+pub async fn put(
+    server: &Server,
+    _caller: &Caller,
+    variable: Variable,
+    cas: Option<u64>,
+) -> EndpointResult<WriteOutcome> {
     validate::location(&server.state(), &variable)?;
     if variable.items.is_empty() {
         return Err(EndpointError::bad_request("empty variables are invalid"));
@@ -63,14 +68,14 @@ pub async fn delete(
     namespace: &str,
     path: &str,
     cas: Option<u64>,
-) -> EndpointResult<Written> {
+) -> EndpointResult<WriteOutcome> {
     let (namespace, path) = (Text::from(namespace), Text::from(path));
     let variable = Variable { namespace: namespace.clone(), path: path.clone(), ..Variable::default() };
     let delete = VariableDelete { namespace, path, check_index: cas, lock_id: Text::default() };
     write(server, Command::VariableDelete(delete), variable).await
 }
 
-pub(crate) fn decrypted(
+pub(crate) fn read_decrypted(
     server: &Server,
     state: &State,
     namespace: &str,
@@ -82,24 +87,27 @@ pub(crate) fn decrypted(
 }
 
 /// Commits a command about the variable of a request.
-async fn write(server: &Server, command: Command, request: Variable) -> EndpointResult<Written> {
+async fn write(server: &Server, command: Command, request: Variable) -> EndpointResult<WriteOutcome> {
     let committed = server.propose(command).await?;
     let index = committed.index;
     match committed.response {
         Response::Variable(meta) => {
-            Ok(Written::Done { index, variable: Variable::new(VariableMetadata::clone(&meta), request.items) })
+            Ok(WriteOutcome::Applied { index, variable: Variable::new(VariableMetadata::clone(&meta), request.items) })
         }
-        Response::Refused(Refused::Conflict(_)) => conflict(server, index, request),
-        Response::Refused(refused @ Refused::NotFound { .. }) => Err(EndpointError::not_found(refused.to_string())),
-        Response::Refused(refused) => Err(refused.into()),
-        _ => Ok(Written::Done { index, variable: request }),
+        Response::Refused(Refused::Conflict(_)) => conflict_outcome(server, index, request),
+        Response::Refused(rejection @ Refused::NotFound { .. }) => Err(EndpointError::not_found(rejection.to_string())),
+        Response::Refused(rejection) => Err(rejection.into()),
+        _ => Ok(WriteOutcome::Applied { index, variable: request }),
     }
 }
 
-fn conflict(server: &Server, index: u64, request: Variable) -> EndpointResult<Written> {
+fn conflict_outcome(server: &Server, index: u64, request: Variable) -> EndpointResult<WriteOutcome> {
     let Variable { namespace, path, .. } = request;
-    let current = decrypted(server, &server.state(), &namespace, &path)?.filter(|current| current.lock.is_none());
-    Ok(Written::Conflict { index, current: current.unwrap_or(Variable { namespace, path, ..Variable::default() }) })
+    let current = read_decrypted(server, &server.state(), &namespace, &path)?.filter(|current| current.lock.is_none());
+    Ok(WriteOutcome::Conflict {
+        index,
+        current: current.unwrap_or(Variable { namespace, path, ..Variable::default() }),
+    })
 }
 
 fn owner(variable: &Variable) -> Owner<'_> {

@@ -27,9 +27,9 @@ use crate::server::Server;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Force {
     /// The call fails if the node does not confirm.
-    No,
+    RequireNode,
     /// The operator knows that the node no longer uses the volume.
-    Yes,
+    SkipNode,
 }
 
 /// Serialises this server's volume operations. Nothing in it needs to survive a leader change.
@@ -39,7 +39,7 @@ pub(crate) struct Coordinator {
     csi_volumes: KeyedLock<JobKey>,
     /// Keyed by namespace, name and node, because volumes on several nodes may share a name.
     host_volumes: KeyedLock<(JobKey, String)>,
-    claims: claims::InFlight,
+    claims: claims::InFlightClaims,
 }
 
 /// The result of work that involves plugins. Its error records whether it is retryable.
@@ -51,32 +51,32 @@ impl From<VolumeError> for EndpointError {
     }
 }
 
-fn key_of(namespace: &str, id: &str) -> JobKey {
+fn volume_key(namespace: &str, id: &str) -> JobKey {
     JobKey { namespace: namespace.into(), id: id.into() }
 }
 
-fn retryable(message: impl ToString) -> VolumeError {
+fn retryable_error(message: impl ToString) -> VolumeError {
     VolumeError { message: message.to_string(), retryable: true }
 }
 
-fn permanent(message: impl ToString) -> VolumeError {
+fn permanent_error(message: impl ToString) -> VolumeError {
     VolumeError { message: message.to_string(), retryable: false }
 }
 
 /// Commits a command and returns its index. A Raft failure is retryable; a rejection is retryable only if it is
 /// temporary.
 async fn commit(server: &Server, command: Command) -> VolumeResult<u64> {
-    let committed = server.propose(command).await.map_err(retryable)?;
+    let committed = server.propose(command).await.map_err(retryable_error)?;
     match committed.response.refused() {
         None => Ok(committed.index),
-        Some(refused @ Refused::Wait(_)) => Err(retryable(refused)),
-        Some(refused) => Err(permanent(refused)),
+        Some(rejection @ Refused::RetryLater(_)) => Err(retryable_error(rejection)),
+        Some(rejection) => Err(permanent_error(rejection)),
     }
 }
 
 /// A stored volume with its secrets decrypted, as plugins need it.
 fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
     let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
-    let secrets = keyring::decrypt(server, state, owner, stored.secrets.as_ref()).map_err(retryable)?;
+    let secrets = keyring::decrypt(server, state, owner, stored.secrets.as_ref()).map_err(retryable_error)?;
     Ok(CSIVolume { secrets, ..stored.volume.clone() })
 }

@@ -25,9 +25,9 @@ pub struct Subscription {
     node: Option<NodeId>,
     watcher: Watcher,
     /// The key's index at the last read, and the rules that filtered it.
-    read: Option<(u64, Vec<Arc<Acl>>)>,
+    last_read: Option<(u64, Vec<Arc<Acl>>)>,
     /// The hash of the last value, without its index. A copy of the value would cost too much with many subscribers.
-    sent: Option<Vec<u8>>,
+    last_sent_hash: Option<Vec<u8>>,
 }
 
 impl Subscription {
@@ -38,7 +38,7 @@ impl Subscription {
 
     /// Subscribes to a key for an authenticated node.
     pub(crate) fn for_node(server: Server, node: NodeId, key: DataKey) -> EndpointResult<Self> {
-        let denied = |what: String| EndpointError::new(403, format!("Permission denied: node {node} {what}"));
+        let denied = |reason: String| EndpointError::new(403, format!("Permission denied: node {node} {reason}"));
         let state = server.state();
         let is_limited = server.config().acl.enabled && is_encrypted(&key);
         match &key {
@@ -59,7 +59,7 @@ impl Subscription {
     fn open(server: Server, node: Option<NodeId>, key: DataKey) -> Self {
         let mut keys = match &key {
             DataKey::Token { secret } => resolve::watch_keys(&server.state(), secret),
-            key => WatchKey::of_data(key),
+            key => WatchKey::for_data_key(key),
         };
         if is_encrypted(&key) {
             // A value becomes readable when its root key is replicated to this server.
@@ -68,7 +68,7 @@ impl Subscription {
         if let Some(node) = node {
             keys.extend([WatchKey::NodeAllocations(node), WatchKey::Table(Table::AclPolicies)]);
         }
-        Self { watcher: server.watch(keys), server, key, node, read: None, sent: None }
+        Self { watcher: server.watch(keys), server, key, node, last_read: None, last_sent_hash: None }
     }
 
     /// The current value at the first call, and then each value that differs from the one before. A value that cannot be
@@ -88,7 +88,7 @@ impl Subscription {
         let state = self.server.state();
         let is_grant = matches!(self.key, DataKey::Token { .. } | DataKey::Workload { .. });
         let index = if is_grant { state.index().max(1) } else { state.data_index(&self.key) };
-        let last_rules = self.read.as_ref().filter(|(read, _)| *read == index).map(|(_, rules)| rules);
+        let last_rules = self.last_read.as_ref().filter(|(read_index, _)| *read_index == index).map(|(_, rules)| rules);
         let is_filtered = self.node.is_some() && matches!(self.key, DataKey::Variables { .. } | DataKey::KvTree { .. });
         if last_rules.is_some() && !is_filtered {
             return Ok(None);
@@ -98,25 +98,25 @@ impl Subscription {
         if last_rules.is_some_and(is_same) || (self.node.is_some() && !may_read(&rules, &self.key)) {
             return Ok(None);
         }
-        let value = DataValue { index: 0, ..self.read(&state, &rules)? };
-        self.read = Some((index, rules));
+        let value = DataValue { index: 0, ..self.last_read(&state, &rules)? };
+        self.last_read = Some((index, rules));
         let hash = rmp_serde::to_vec(&value).ok().map(|bytes| digest(&SHA256, &bytes).as_ref().to_vec());
-        if hash.is_some() && hash == self.sent {
+        if hash.is_some() && hash == self.last_sent_hash {
             return Ok(None);
         }
-        self.sent = hash;
+        self.last_sent_hash = hash;
         Ok(Some(DataValue { index, ..value }))
     }
 
     /// Locks are left out, because the ID of a lock is its holder's credential.
-    fn read(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<DataValue> {
+    fn last_read(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<DataValue> {
         let server = &self.server;
         let allows = |check: &dyn Fn(&Acl) -> bool| self.node.is_none() || rules.iter().any(|acl| check(acl));
         let mut value = DataValue::default();
         match &self.key {
             DataKey::Variable { namespace, path } => {
-                value.variable =
-                    variables::decrypted(server, state, namespace, path)?.map(|found| Variable { lock: None, ..found });
+                value.variable = variables::read_decrypted(server, state, namespace, path)?
+                    .map(|found| Variable { lock: None, ..found });
             }
             DataKey::Variables { namespace, prefix } => {
                 let found = state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta);
@@ -134,7 +134,7 @@ impl Subscription {
                 value.grant = Some(Arc::new(resolve::grant_for_workload(state, *allocation, task)));
             }
             DataKey::Workload { .. } => value.grant = Some(Arc::new(Grant { management: true, ..Grant::default() })),
-            key => value = state.data(key).unwrap_or_default(),
+            key => value = state.data_value(key).unwrap_or_default(),
         }
         Ok(value)
     }
@@ -157,13 +157,13 @@ fn may_read(rules: &[Arc<Acl>], key: &DataKey) -> bool {
 
 /// Pushes a key's values to a node until it disconnects. A slow node skips values and gets the newest.
 pub(crate) async fn push(mut subscription: Subscription, updates: mpsc::Sender<Vec<u8>>) {
-    while let Ok(slot) = updates.reserve().await {
+    while let Ok(permit) = updates.reserve().await {
         let value = tokio::select! {
             value = subscription.next() => value,
             () = updates.closed() => return,
         };
         match nomadd_rpc::encode(&value) {
-            Ok(message) => slot.send(message),
+            Ok(message) => permit.send(message),
             Err(error) => tracing::error!(key = ?subscription.key, %error, "failed to send a value to a node"),
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! Workers run on the leader and on followers. After a partial commit, the plan is recomputed from the newer state, a
 //! limited number of times. The scheduler runs on the compute pool. On the leader, outcomes are committed and
-//! acknowledged in the background (`Evaluations`), so the worker can dequeue the next evaluation at once.
+//! acknowledged in the background (`EvaluationWrites`), so the worker can dequeue the next evaluation at once.
 
 pub(crate) mod pool;
 
@@ -15,7 +15,7 @@ use nomadd_model::{AllocationMetric, Duration as Span, Evaluation, EvaluationSta
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Connection, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationDoneRequest,
+    Acknowledged, Connection, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse,
     EvaluationsWriteRequest, Method, PlanSubmitRequest, RpcError,
 };
 use nomadd_runtime::{TaskKind, Tasks};
@@ -25,7 +25,7 @@ use tokio::sync::{RwLockReadGuard, RwLockWriteGuard, oneshot};
 use tokio::time::timeout;
 
 use crate::applier::{Submission, split};
-use crate::batch::Batched;
+use crate::batch::BatchWriter;
 use crate::broker::Delivery;
 use crate::error::{EndpointError, EndpointResult};
 use crate::peers::with_timeout;
@@ -39,9 +39,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Writes evaluations.
-pub(crate) struct Evaluations;
+pub(crate) struct EvaluationWrites;
 
-impl Batched for Evaluations {
+impl BatchWriter for EvaluationWrites {
     type Item = Vec<Evaluation>;
     type Output = u64;
     type Metadata = usize;
@@ -49,7 +49,7 @@ impl Batched for Evaluations {
     const MAX_IN_FLIGHT: usize = 1;
     const MAX_WEIGHT: usize = 1024;
 
-    fn weigh(item: &Vec<Evaluation>) -> usize {
+    fn weight(item: &Vec<Evaluation>) -> usize {
         item.len().max(1)
     }
     fn command(&mut self, items: Vec<Vec<Evaluation>>) -> (Command, usize) {
@@ -64,7 +64,7 @@ impl Batched for Evaluations {
 
 /// Starts the leader's workers in `tasks`, and more when the count is raised.
 pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
-    pool::grow(&server, |slot| {
+    pool::spawn_workers(&server, |slot| {
         let server = server.clone();
         tasks.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || run_leader_worker(server.clone(), slot));
     })
@@ -73,7 +73,7 @@ pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
 
 /// Starts the workers that run while this server is a follower, and more when the count is raised.
 pub(crate) async fn run_follower_pool(server: Server) {
-    pool::grow(&server, |slot| {
+    pool::spawn_workers(&server, |slot| {
         let (tasks, server) = (&server.runtime().tasks, server.clone());
         tasks.spawn_restarting(TaskKind::Worker, "follower-worker", move || run_follower_worker(server.clone(), slot));
     })
@@ -89,8 +89,8 @@ async fn run_leader_worker(server: Server, slot: usize) {
         let started = std::time::Instant::now();
         let delivery = tokio::select! {
             biased;
-            () = pool::changed(&mut config) => continue,
-            delivery = server.queue().take_matching(&kinds) => delivery,
+            () = pool::wait_for_change(&mut config) => continue,
+            delivery = server.queue().dequeue_matching(&kinds) => delivery,
         };
         metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(started.elapsed().as_secs_f64() * 1e3);
         let id = delivery.evaluation.id;
@@ -110,8 +110,8 @@ async fn run_leader_worker(server: Server, slot: usize) {
         match written {
             Ok(written) => {
                 let task_server = server.clone();
-                let finish = finish(task_server, delivery, written);
-                server.leader_tasks().spawn(TaskKind::LeaderDuty, finish);
+                let acknowledgement = acknowledge_when_committed(task_server, delivery, written);
+                server.leader_tasks().spawn(TaskKind::LeaderLoop, acknowledgement);
             }
             Err(error) => {
                 tracing::warn!(evaluation = %id, %error, "failed to process an evaluation; retrying");
@@ -134,23 +134,23 @@ async fn run_follower_worker(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
     let worker = worker_id(server.raft().id(), slot);
     let mut leadership = server.raft().leadership();
-    let mut is_current = false;
+    let mut is_caught_up = false;
     let mut config = server.workers().subscribe();
     loop {
         let kinds = pool::wait_until_active(&mut config, slot).await;
-        let is_idle = { leadership.borrow_and_update().leading || server.leader().is_none() };
+        let is_idle = { leadership.borrow_and_update().is_leader || server.leader().is_none() };
         if is_idle {
-            is_current = false;
+            is_caught_up = false;
             // A membership change does not signal a leadership change, so check again after a while.
-            let _either = timeout(IDLE_INTERVAL, leadership.changed()).await;
+            let _timeout_or_change = timeout(IDLE_INTERVAL, leadership.changed()).await;
             continue;
         }
         // Catch up before dequeuing: on a lagging server the evaluation would wait, and block all others of its job.
-        let result = match is_current {
+        let result = match is_caught_up {
             true => process_for_leader(&server, worker, kinds, &mut scheduler).await,
             false => server.catch_up().await,
         };
-        is_current = result.is_ok();
+        is_caught_up = result.is_ok();
         if let Err(error) = result {
             tracing::debug!(%error, "follower worker failed to process an evaluation");
             tokio::time::sleep(RETRY_INTERVAL + server.runtime().seeds.jitter(RETRY_INTERVAL)).await;
@@ -175,7 +175,7 @@ async fn process_for_leader(
         PlanTarget::Leader { connection: Arc::clone(&leader), token, clock_offset: clock_offset(now, server.now()) };
     // The broker's own token stays on the leader. This worker uses the wire token in `target`.
     let delivery = Delivery { evaluation: Arc::new(evaluation), token: crate::broker::Token(0) };
-    let done = EvaluationDoneRequest { id, token };
+    let done_request = EvaluationAckRequest { id, token };
     let written = match process(server, &target, scheduler, &delivery).await {
         Ok(evaluations) if evaluations.is_empty() => Ok(()),
         Ok(evaluations) => {
@@ -185,8 +185,8 @@ async fn process_for_leader(
         }
         Err(error) => Err(RpcError::Refused(error.message)),
     };
-    let method = if written.is_ok() { Method::EvaluationAcknowledge } else { Method::EvaluationRefuse };
-    let reported = with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done)).await;
+    let method = if written.is_ok() { Method::EvaluationAck } else { Method::EvaluationNack };
+    let reported = with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done_request)).await;
     written.and(reported.map(|_| ()))
 }
 
@@ -207,7 +207,11 @@ fn clock_offset(leader: Time, local: Time) -> Span {
 }
 
 /// Acknowledges an evaluation once its outcome is durable.
-async fn finish(server: Server, delivery: Delivery, written: oneshot::Receiver<EndpointResult<u64>>) {
+async fn acknowledge_when_committed(
+    server: Server,
+    delivery: Delivery,
+    written: oneshot::Receiver<EndpointResult<u64>>,
+) {
     let id = delivery.evaluation.id;
     let outcome = match written.await {
         Ok(Ok(_)) => server.queue().acknowledge(id, delivery.token),
@@ -225,20 +229,20 @@ async fn finish(server: Server, delivery: Delivery, written: oneshot::Receiver<E
 /// Blocks an unblocked evaluation again without a commit, if its result is unchanged, and returns whether it did.
 /// Thousands are unblocked whenever capacity frees up, and committing them all would evict unread events from the event
 /// stream.
-pub(crate) fn reblock_if_unchanged(server: &Server, found: &[Evaluation]) -> bool {
-    let [found] = found else { return false };
+pub(crate) fn reblock_if_unchanged(server: &Server, updated: &[Evaluation]) -> bool {
+    let [updated] = updated else { return false };
     let state = server.state();
-    let is_unchanged = state.evaluation(found.id).is_some_and(|known| is_blocked_unchanged(known, found));
+    let is_unchanged = state.evaluation(updated.id).is_some_and(|stored| is_blocked_unchanged(stored, updated));
     if is_unchanged {
         // Set the index as if it were committed, so that the next worker's state is at least as new as this server's.
-        server.queue().enqueue(Arc::new(Evaluation { modify_index: state.index(), ..found.clone() }));
+        server.queue().enqueue(Arc::new(Evaluation { modify_index: state.index(), ..updated.clone() }));
     }
     is_unchanged
 }
 
-fn is_blocked_unchanged(known: &Evaluation, found: &Evaluation) -> bool {
-    let both_blocked = [known, found].iter().all(|one| one.status == EvaluationStatus::Blocked);
-    both_blocked && placement_failures(known).eq(placement_failures(found))
+fn is_blocked_unchanged(stored: &Evaluation, updated: &Evaluation) -> bool {
+    let both_blocked = [stored, updated].iter().all(|evaluation| evaluation.status == EvaluationStatus::Blocked);
+    both_blocked && placement_failures(stored).eq(placement_failures(updated))
 }
 
 /// For each group, the number of failed placements and their reasons.
@@ -257,13 +261,13 @@ async fn process(
     delivery: &Delivery,
 ) -> EndpointResult<Vec<Evaluation>> {
     let evaluation = &delivery.evaluation;
-    let limit = nomadd_scheduler::attempts(evaluation.kind.parse().unwrap_or_default());
+    let max_attempts = nomadd_scheduler::max_attempts(evaluation.kind.parse().unwrap_or_default());
     let (mut failed, mut min_index) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
     loop {
         let started = std::time::Instant::now();
         // Hold no state snapshot during the commit: it would keep replaced objects in memory, and this worker would
         // have to free them.
-        let found = server.raft().wait_for(min_index).await.evaluation(evaluation.id).cloned();
+        let found = server.raft().wait_for_index(min_index).await.evaluation(evaluation.id).cloned();
         if found.is_none_or(|found| found.status.is_terminal()) {
             return Ok(Vec::new());
         }
@@ -303,10 +307,10 @@ async fn process(
         }
         metrics::counter!("nomad.nomad.plan.node_rejected").increment(result.rejected_nodes.len() as u64);
         failed = if placed > 0 { 0 } else { failed + 1 };
-        if failed >= limit {
-            let context = context(server, target);
+        if failed >= max_attempts {
+            let context = scheduler_context(server, target);
             let Outcome { evaluation: failed, mut created, .. } =
-                nomadd_scheduler::out_of_attempts(&updated, limit, &context);
+                nomadd_scheduler::max_attempts_outcome(&updated, max_attempts, &context);
             created.insert(0, failed);
             return Ok(created);
         }
@@ -322,7 +326,7 @@ enum PlanRetryGuard<'a> {
 
 /// Uses the leader's time, because the leader's clock times delayed evaluations, such as the one that replaces a
 /// disconnected allocation after its client has stopped it.
-fn context(server: &Server, target: &PlanTarget) -> Context {
+fn scheduler_context(server: &Server, target: &PlanTarget) -> Context {
     let clock_offset = match target {
         PlanTarget::Local => Span::default(),
         PlanTarget::Leader { clock_offset, .. } => *clock_offset,
@@ -338,20 +342,19 @@ async fn schedule(
     scheduler: &mut Scheduler,
     evaluation: &Arc<Evaluation>,
 ) -> EndpointResult<Outcome> {
-    let (context, state, task_evaluation) = (context(server, target), server.state(), Arc::clone(evaluation));
+    let (context, state, task_evaluation) = (scheduler_context(server, target), server.state(), Arc::clone(evaluation));
     let mut owned_scheduler = std::mem::take(scheduler);
     let started = tokio::time::Instant::now();
-    let idle = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
+    let is_idle = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
     let compute = move || {
         let outcome = owned_scheduler.process(&state, &task_evaluation, &context);
         (outcome, owned_scheduler)
     };
-    let computed = match idle {
+    let computed = match is_idle {
         true => std::panic::catch_unwind(AssertUnwindSafe(compute)).map_err(|_| nomadd_runtime::pool::WorkAborted),
         false => server.runtime().pool.run(compute).await,
     };
-    let (mut outcome, owned_scheduler) =
-        computed.map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
+    let (mut outcome, owned_scheduler) = computed.map_err(|aborted| EndpointError::refused(aborted.to_string()))?;
     *scheduler = owned_scheduler;
     let elapsed = started.elapsed();
     set_allocation_time(&mut outcome, elapsed);
@@ -397,7 +400,7 @@ async fn submit(
     let started = std::time::Instant::now();
     let result = server.plans().write(submission).await;
     metrics::histogram!("nomad.nomad.plan.submit").record(started.elapsed().as_secs_f64() * 1e3);
-    pause_guard.end().map_err(stale)?;
+    pause_guard.resume().map_err(stale)?;
     result
 }
 
@@ -409,11 +412,11 @@ mod tests {
 
     #[test]
     fn a_follower_worker_uses_the_leaders_clock() {
-        let [five, ten] = [300, 600].map(|seconds| Time(seconds * 1_000_000_000));
-        for (leader, local) in [(ten, five), (five, ten)] {
+        let [earlier, later] = [300, 600].map(|seconds| Time(seconds * 1_000_000_000));
+        for (leader, local) in [(later, earlier), (earlier, later)] {
             assert_eq!(local.plus(clock_offset(leader, local)), leader);
         }
-        assert_eq!(clock_offset(Time::default(), five), Span::default(), "an earlier release sends no time");
+        assert_eq!(clock_offset(Time::default(), earlier), Span::default(), "an earlier release sends no time");
     }
 
     #[test]
@@ -424,17 +427,19 @@ mod tests {
             let failed_tg_allocs = [("g".into(), Arc::new(metric))].into();
             Evaluation { status: EvaluationStatus::Blocked, failed_tg_allocs, ..Evaluation::default() }
         };
-        let known = blocked_on("memory", 500, 9);
+        let stored = blocked_on("memory", 500, 9);
         let placed = Evaluation { status: EvaluationStatus::Complete, ..Evaluation::default() };
-        let (alike, fewer, other) =
+        let (same_reason, fewer_failures, other_reason) =
             (blocked_on("memory", 499, 9), blocked_on("memory", 500, 4), blocked_on("cpu", 500, 9));
-        for (found, is_known) in [(alike, true), (fewer, false), (other, false), (placed, false)] {
-            assert_eq!(is_blocked_unchanged(&known, &found), is_known, "{found:?}");
+        for (updated, is_unchanged) in
+            [(same_reason, true), (fewer_failures, false), (other_reason, false), (placed, false)]
+        {
+            assert_eq!(is_blocked_unchanged(&stored, &updated), is_unchanged, "{updated:?}");
         }
     }
 
     #[test]
-    fn every_metric_says_how_long_one_allocation_took() {
+    fn every_metric_gets_the_average_allocation_time() {
         let metrics = || Some(Arc::new(AllocationMetric::default()));
         let batch = PlacementBatch {
             metrics: metrics(),

@@ -4,12 +4,12 @@ mod network;
 
 use std::path::PathBuf;
 
-use crate::doctor::facts::{Cgroups, Configuration, Disk, Facts, Family, Holder, Limit, Port};
+use crate::doctor::facts::{Cgroups, Configuration, Disk, DistroFamily, Facts, OpenFileLimit, Port, PortOwner};
 
 /// The executor closes the descriptors that a task must not inherit with close_range, which came with this release.
 const MIN_KERNEL: (u32, u32) = (5, 9);
 /// The first release with the descriptor-based mount calls that isolated tasks need.
-const ISOLATING_KERNEL: (u32, u32) = (5, 12);
+const MIN_KERNEL_FOR_ISOLATION: (u32, u32) = (5, 12);
 /// Below this much free space, the agent rejects writes.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 /// Below this much free space, the doctor gives advice.
@@ -17,9 +17,9 @@ const LOW_FREE_BYTES: u64 = 2 << 30;
 /// The inode usage threshold, in percent.
 const MAX_INODE_PERCENT: u64 = 90;
 /// A slower synced write slows down every cluster write, in microseconds.
-const SLOW_SYNC: u64 = 20_000;
+const SLOW_SYNC_MICROS: u64 = 20_000;
 /// A slower synced write delays Raft heartbeats, in microseconds.
-const BAD_SYNC: u64 = 200_000;
+const CRITICAL_SYNC_MICROS: u64 = 200_000;
 /// Each task and each connection needs a few file descriptors.
 const LOW_FILE_LIMIT: u64 = 4096;
 /// The tolerated clock skew, in seconds. Files are also written while the doctor runs.
@@ -29,7 +29,7 @@ const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum Severity {
     /// The check passed.
     Passed,
     /// The agent works, but some jobs will not, or something could be better.
@@ -46,7 +46,7 @@ pub struct Finding {
     /// The name of the check, in one word.
     pub check: &'static str,
     /// The severity.
-    pub verdict: Verdict,
+    pub verdict: Severity,
     /// A one-sentence description.
     pub message: String,
     /// The suggested repair, as a command where possible.
@@ -55,108 +55,120 @@ pub struct Finding {
 
 impl Finding {
     fn passed(check: &'static str, message: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Passed, message: message.into(), repair: None }
+        Self { check, verdict: Severity::Passed, message: message.into(), repair: None }
     }
-    fn bad(verdict: Verdict, check: &'static str, message: impl Into<String>, repair: impl Into<String>) -> Self {
+    fn with_repair(
+        verdict: Severity,
+        check: &'static str,
+        message: impl Into<String>,
+        repair: impl Into<String>,
+    ) -> Self {
         Self { check, verdict, message: message.into(), repair: Some(repair.into()) }
     }
 }
 
 /// Runs all checks, prerequisites first.
 pub fn run_checks(facts: &Facts) -> Vec<Finding> {
-    let mut findings = vec![kernel(facts), cgroups(facts), overlay(facts), seccomp(facts), systemd(facts)];
-    findings.extend(bus(facts));
-    findings.extend(user(facts));
-    findings.extend([plugins(facts), firewall(facts)]);
+    let mut findings = vec![
+        check_kernel(facts),
+        check_cgroups(facts),
+        check_overlay(facts),
+        check_seccomp(facts),
+        check_systemd(facts),
+    ];
+    findings.extend(check_dbus(facts));
+    findings.extend(check_user(facts));
+    findings.extend([check_cni_plugins(facts), check_iptables(facts)]);
     findings.extend(network::findings(facts));
-    findings.extend([time(facts), clock(facts), configuration(facts)]);
-    findings.extend(warnings(facts));
-    findings.extend(facts.disks.iter().flat_map(|(directory, fact)| disk(&directory.display().to_string(), fact)));
-    findings.extend(facts.absent.iter().map(|(what, path)| {
-        let message = format!("{what} names {}, which is not a directory", path.display());
-        Finding::bad(Verdict::Problem, "folders", message, format!("mkdir -p {}", path.display()))
+    findings.extend([check_time_sync(facts), check_clock_skew(facts), check_configuration(facts)]);
+    findings.extend(configuration_warnings(facts));
+    findings
+        .extend(facts.disks.iter().flat_map(|(directory, fact)| check_disk(&directory.display().to_string(), fact)));
+    findings.extend(facts.missing_dirs.iter().map(|(setting, path)| {
+        let message = format!("{setting} names {}, which is not a directory", path.display());
+        Finding::with_repair(Severity::Problem, "folders", message, format!("mkdir -p {}", path.display()))
     }));
-    findings.extend(executor(&facts.executor_search_paths));
+    findings.extend(check_executor(&facts.executor_search_paths));
     findings.extend(facts.missing_helpers.iter().map(|message| {
         let message = format!("isolated tasks, containers or artifacts do not work: {message}");
-        Finding::bad(
-            Verdict::Advice,
+        Finding::with_repair(
+            Severity::Advice,
             "helpers",
             message,
             "reinstall the package, or put the binary in the same directory as nomadd",
         )
     }));
-    findings.extend(facts.ports.iter().map(|fact| port(fact, facts.root)));
-    findings.push(open_files(facts.open_files));
-    findings.extend(secrets(facts));
+    findings.extend(facts.ports.iter().map(|fact| check_port(fact, facts.is_root)));
+    findings.push(check_open_files(facts.open_files));
+    findings.extend(check_secrets(facts));
     findings
 }
 
 /// 1 if there is a problem, otherwise 2 if something could not be checked, otherwise 0.
 pub fn exit_code(findings: &[Finding]) -> u8 {
     match findings.iter().map(|finding| finding.verdict).max() {
-        Some(Verdict::Problem) => 1,
-        Some(Verdict::Unknown) => 2,
+        Some(Severity::Problem) => 1,
+        Some(Severity::Unknown) => 2,
         _ => 0,
     }
 }
 
 /// The command that installs a package.
-fn install(family: Family, debian: &str, rpm: &str) -> String {
+fn install_command(family: DistroFamily, debian: &str, rpm: &str) -> String {
     match family {
-        Family::Debian => format!("apt-get install {debian}"),
-        Family::Rpm => format!("dnf install {rpm}"),
-        Family::Other => format!("install the package {debian} (Debian) or {rpm} (Fedora, RHEL)"),
+        DistroFamily::Debian => format!("apt-get install {debian}"),
+        DistroFamily::Rpm => format!("dnf install {rpm}"),
+        DistroFamily::Other => format!("install the package {debian} (Debian) or {rpm} (Fedora, RHEL)"),
     }
 }
 
-fn kernel(facts: &Facts) -> Finding {
+fn check_kernel(facts: &Facts) -> Finding {
     let mut parts = facts.kernel.split(['.', '-', '+']).map(|part| part.parse::<u32>().ok());
     let Some((major, minor)) = parts.next().flatten().zip(parts.next().flatten()) else {
         let message = format!("cannot parse the kernel release {:?}", facts.kernel);
-        return Finding { check: "kernel", verdict: Verdict::Unknown, message, repair: None };
+        return Finding { check: "kernel", verdict: Severity::Unknown, message, repair: None };
     };
     let (min_major, min_minor) = MIN_KERNEL;
     if (major, minor) < MIN_KERNEL {
         let message = format!("Linux {} is too old: {min_major}.{min_minor} or later is needed", facts.kernel);
         let repair = match facts.family {
-            Family::Debian => "apt-get install linux-image-amd64 && reboot",
-            Family::Rpm => "dnf upgrade kernel && reboot",
-            Family::Other => "install a newer kernel and boot it",
+            DistroFamily::Debian => "apt-get install linux-image-amd64 && reboot",
+            DistroFamily::Rpm => "dnf upgrade kernel && reboot",
+            DistroFamily::Other => "install a newer kernel and boot it",
         };
-        return Finding::bad(Verdict::Problem, "kernel", message, repair);
+        return Finding::with_repair(Severity::Problem, "kernel", message, repair);
     }
-    if (major, minor) < ISOLATING_KERNEL {
+    if (major, minor) < MIN_KERNEL_FOR_ISOLATION {
         let message = format!("Linux {}: exec, java and container tasks need 5.12 or later", facts.kernel);
-        return Finding::bad(Verdict::Advice, "kernel", message, "install a newer kernel and boot it");
+        return Finding::with_repair(Severity::Advice, "kernel", message, "install a newer kernel and boot it");
     }
     Finding::passed("kernel", format!("Linux {}", facts.kernel))
 }
 
-fn cgroups(facts: &Facts) -> Finding {
+fn check_cgroups(facts: &Facts) -> Finding {
     let Cgroups { version, controllers } = &facts.cgroups;
     let missing: Vec<&str> =
         CONTROLLERS.into_iter().filter(|name| !controllers.iter().any(|available| available == name)).collect();
-    let parameters = match facts.family {
-        Family::Rpm => "grubby --update-kernel=ALL --args='cgroup_enable=memory' && reboot",
+    let boot_parameter_repair = match facts.family {
+        DistroFamily::Rpm => "grubby --update-kernel=ALL --args='cgroup_enable=memory' && reboot",
         _ => "add cgroup_enable=memory to GRUB_CMDLINE_LINUX in /etc/default/grub, then update-grub && reboot",
     };
     match version {
-        0 => Finding::bad(
-            Verdict::Problem,
+        0 => Finding::with_repair(
+            Severity::Problem,
             "cgroups",
             "no cgroup hierarchy is mounted: resource limits are not enforced, and leftover processes of tasks are \
              not found",
             "mount -t cgroup2 none /sys/fs/cgroup (systemd does it at boot)",
         ),
-        _ if !missing.is_empty() => Finding::bad(
-            Verdict::Problem,
+        _ if !missing.is_empty() => Finding::with_repair(
+            Severity::Problem,
             "cgroups",
             format!("version {version} without {}: these resource limits are not enforced", missing.join(", ")),
-            parameters,
+            boot_parameter_repair,
         ),
-        1 => Finding::bad(
-            Verdict::Advice,
+        1 => Finding::with_repair(
+            Severity::Advice,
             "cgroups",
             "version 1, which works; version 2 reports more memory statistics and kills all processes of a task at \
              once",
@@ -166,58 +178,59 @@ fn cgroups(facts: &Facts) -> Finding {
     }
 }
 
-fn overlay(facts: &Facts) -> Finding {
-    if facts.overlay {
+fn check_overlay(facts: &Facts) -> Finding {
+    if facts.has_overlay {
         return Finding::passed("overlayfs", "available");
     }
     let message = "the kernel has no overlayfs: container images are copied for each task";
-    Finding::bad(
-        Verdict::Advice,
+    Finding::with_repair(
+        Severity::Advice,
         "overlayfs",
         message,
         "modprobe overlay && echo overlay >/etc/modules-load.d/overlay.conf",
     )
 }
 
-fn seccomp(facts: &Facts) -> Finding {
-    if facts.seccomp {
+fn check_seccomp(facts: &Facts) -> Finding {
+    if facts.has_seccomp {
         return Finding::passed("seccomp", "available");
     }
     let message = "the kernel cannot filter system calls: containers start only with `privileged` or without a profile";
-    Finding::bad(Verdict::Advice, "seccomp", message, "boot a kernel with CONFIG_SECCOMP_FILTER=y")
+    Finding::with_repair(Severity::Advice, "seccomp", message, "boot a kernel with CONFIG_SECCOMP_FILTER=y")
 }
 
-fn systemd(facts: &Facts) -> Finding {
+fn check_systemd(facts: &Facts) -> Finding {
     if facts.init == "systemd" {
         return Finding::passed("systemd", "it is the init system: tasks run as units");
     }
     let message = format!("process 1 is {:?}: the agent supervises tasks directly, in its own cgroups", facts.init);
-    Finding { check: "systemd", verdict: Verdict::Passed, message, repair: None }
+    Finding { check: "systemd", verdict: Severity::Passed, message, repair: None }
 }
 
-fn bus(facts: &Facts) -> Option<Finding> {
-    Some(match facts.bus.as_ref()? {
+fn check_dbus(facts: &Facts) -> Option<Finding> {
+    Some(match facts.system_bus.as_ref()? {
         Ok(()) => Finding::passed("dbus", "the system bus responds"),
         Err(reason) => {
             let message = format!("the system bus does not respond ({reason}): tasks cannot run as systemd units");
             let start = "systemctl enable --now dbus.socket";
-            let repair = format!("{} && {start}", install(facts.family, "dbus", "dbus-broker"));
-            Finding::bad(Verdict::Problem, "dbus", message, repair)
+            let repair = format!("{} && {start}", install_command(facts.family, "dbus", "dbus-broker"));
+            Finding::with_repair(Severity::Problem, "dbus", message, repair)
         }
     })
 }
 
-fn user(facts: &Facts) -> Option<Finding> {
+fn check_user(facts: &Facts) -> Option<Finding> {
     let message = "not root: an agent of this user runs raw_exec tasks as this user, and enforces only the limits that \
          systemd delegates to it; exec, java, containers and group networks need root";
-    (!facts.root).then(|| Finding::bad(Verdict::Advice, "user", message, "systemctl enable --now nomadd, as root"))
+    (!facts.is_root)
+        .then(|| Finding::with_repair(Severity::Advice, "user", message, "systemctl enable --now nomadd, as root"))
 }
 
-fn plugins(facts: &Facts) -> Finding {
-    if !facts.bridge {
+fn check_cni_plugins(facts: &Facts) -> Finding {
+    if !facts.has_bridge {
         let message = "the kernel has no bridge support: groups cannot use network mode \"bridge\"";
-        return Finding::bad(
-            Verdict::Advice,
+        return Finding::with_repair(
+            Severity::Advice,
             "cni",
             message,
             "modprobe bridge && echo bridge >/etc/modules-load.d/bridge.conf",
@@ -232,73 +245,73 @@ fn plugins(facts: &Facts) -> Finding {
         facts.missing_plugins.join(", "),
         dirs.join(":")
     );
-    let repair = install(facts.family, "containernetworking-plugins", "containernetworking-plugins");
-    Finding::bad(Verdict::Advice, "cni", message, repair)
+    let repair = install_command(facts.family, "containernetworking-plugins", "containernetworking-plugins");
+    Finding::with_repair(Severity::Advice, "cni", message, repair)
 }
 
-fn firewall(facts: &Facts) -> Finding {
-    match &facts.firewall {
+fn check_iptables(facts: &Facts) -> Finding {
+    match &facts.iptables {
         Some(Ok(version)) => Finding::passed("iptables", version.clone()),
-        Some(Err(reason)) if facts.root => {
+        Some(Err(reason)) if facts.is_root => {
             let message =
                 format!("iptables does not work ({reason}): ports cannot be mapped in network mode \"bridge\"");
-            Finding::bad(
-                Verdict::Advice,
+            Finding::with_repair(
+                Severity::Advice,
                 "iptables",
                 message,
                 "modprobe nf_tables, or boot a kernel with nf_tables and its NAT",
             )
         }
-        Some(Err(_)) => unknown("iptables", "only root can list the rules"),
+        Some(Err(_)) => needs_root("iptables", "only root can list the rules"),
         None => {
             let message = "iptables is missing: ports cannot be mapped in network mode \"bridge\"";
-            let repair = install(facts.family, "iptables", "iptables-nft");
-            Finding::bad(Verdict::Advice, "iptables", message, repair)
+            let repair = install_command(facts.family, "iptables", "iptables-nft");
+            Finding::with_repair(Severity::Advice, "iptables", message, repair)
         }
     }
 }
 
-fn unknown(check: &'static str, message: &str) -> Finding {
-    Finding::bad(Verdict::Unknown, check, message, "run the doctor as root")
+fn needs_root(check: &'static str, message: &str) -> Finding {
+    Finding::with_repair(Severity::Unknown, check, message, "run the doctor as root")
 }
 
-fn time(facts: &Facts) -> Finding {
-    match facts.synchronized {
+fn check_time_sync(facts: &Facts) -> Finding {
+    match facts.clock_synchronized {
         Some(true) => Finding::passed("time", "the system clock is synchronised (NTP)"),
         Some(false) => {
             let repair = match facts.family {
-                Family::Debian => "apt-get install systemd-timesyncd && timedatectl set-ntp true",
-                Family::Rpm => "dnf install chrony && systemctl enable --now chronyd",
-                Family::Other => "timedatectl set-ntp true",
+                DistroFamily::Debian => "apt-get install systemd-timesyncd && timedatectl set-ntp true",
+                DistroFamily::Rpm => "dnf install chrony && systemctl enable --now chronyd",
+                DistroFamily::Other => "timedatectl set-ntp true",
             };
             let message =
                 "the system clock is not synchronised: certificate checks and event times may differ between hosts";
-            Finding::bad(Verdict::Advice, "time", message, repair)
+            Finding::with_repair(Severity::Advice, "time", message, repair)
         }
-        None => Finding::bad(
-            Verdict::Advice,
+        None => Finding::with_repair(
+            Severity::Advice,
             "time",
             "cannot determine whether the system clock is synchronised (NTP)",
-            install(facts.family, "systemd-timesyncd", "chrony"),
+            install_command(facts.family, "systemd-timesyncd", "chrony"),
         ),
     }
 }
 
-fn clock(facts: &Facts) -> Finding {
-    if facts.ahead_seconds <= MAX_CLOCK_SKEW {
+fn check_clock_skew(facts: &Facts) -> Finding {
+    if facts.future_mtime_seconds <= MAX_CLOCK_SKEW {
         return Finding::passed("clock", "the clock is not behind the agent's files");
     }
     let message = format!(
         "a file of the agent is dated {} s in the future: the clock was set back, or is wrong now",
-        facts.ahead_seconds
+        facts.future_mtime_seconds
     );
-    Finding::bad(Verdict::Problem, "clock", message, "set the clock (date -s), then restart the agent")
+    Finding::with_repair(Severity::Problem, "clock", message, "set the clock (date -s), then restart the agent")
 }
 
-fn configuration(facts: &Facts) -> Finding {
+fn check_configuration(facts: &Facts) -> Finding {
     match &facts.configuration {
-        Configuration::None => Finding::bad(
-            Verdict::Advice,
+        Configuration::None => Finding::with_repair(
+            Severity::Advice,
             "configuration",
             "none was found in /etc/nomad.d or given with -config, so the default ports and directories were checked",
             "nomadctl doctor -config PATH",
@@ -307,118 +320,128 @@ fn configuration(facts: &Facts) -> Finding {
             let paths: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
             Finding::passed("configuration", format!("{} is valid", paths.join(", ")))
         }
-        Configuration::Invalid(problems) => Finding::bad(
-            Verdict::Problem,
+        Configuration::Invalid(problems) => Finding::with_repair(
+            Severity::Problem,
             "configuration",
             format!("the configuration is invalid: {}", problems.trim().replace('\n', "; ")),
             "correct it, then: nomadd config validate /etc/nomad.d",
         ),
-        Configuration::Absent(path) => {
+        Configuration::NotFound(path) => {
             let message = format!("{} does not exist", path.display());
-            Finding::bad(Verdict::Unknown, "configuration", message, "check the path")
+            Finding::with_repair(Severity::Unknown, "configuration", message, "check the path")
         }
-        Configuration::Unreadable(reason) => unknown("configuration", reason),
+        Configuration::Unreadable(reason) => needs_root("configuration", reason),
     }
 }
 
-fn warnings(facts: &Facts) -> Vec<Finding> {
+fn configuration_warnings(facts: &Facts) -> Vec<Finding> {
     let Configuration::Valid { warnings, .. } = &facts.configuration else { return Vec::new() };
     let finding = |text: &String| Finding {
         check: "configuration",
-        verdict: Verdict::Advice,
+        verdict: Severity::Advice,
         message: text.clone(),
         repair: None,
     };
     warnings.iter().map(finding).collect()
 }
 
-fn disk(directory: &str, disk: &Disk) -> Vec<Finding> {
-    let Disk { free, total, inodes, sync } = disk;
+fn check_disk(directory: &str, disk: &Disk) -> Vec<Finding> {
+    let Disk { free_bytes, total_bytes, inodes_used_percent, sync_latency_micros } = disk;
     let size = |bytes: u64| format!("{:.1} GB", bytes as f64 / 1e9);
-    let usage = format!("{} of {} free at {directory}", size(*free), size(*total));
-    let mut findings = vec![if *free < MIN_FREE_BYTES {
+    let usage = format!("{} of {} free at {directory}", size(*free_bytes), size(*total_bytes));
+    let mut findings = vec![if *free_bytes < MIN_FREE_BYTES {
         let message = format!("{usage}: the agent rejects all writes");
         // `system gc` is a Raft write, which a full disk rejects too.
         let repair = "nomadctl operator api -X PUT /v1/client/gc, which garbage-collects only this node, or move the \
              directory to a larger disk";
-        Finding::bad(Verdict::Problem, "disk", message, repair)
-    } else if *free < LOW_FREE_BYTES || *inodes > MAX_INODE_PERCENT {
-        let message = format!("{usage}, {inodes} % of its inodes in use");
-        Finding::bad(Verdict::Advice, "disk", message, "nomadctl system gc, or move the directory to a larger disk")
+        Finding::with_repair(Severity::Problem, "disk", message, repair)
+    } else if *free_bytes < LOW_FREE_BYTES || *inodes_used_percent > MAX_INODE_PERCENT {
+        let message = format!("{usage}, {inodes_used_percent} % of its inodes in use");
+        Finding::with_repair(
+            Severity::Advice,
+            "disk",
+            message,
+            "nomadctl system gc, or move the directory to a larger disk",
+        )
     } else {
         Finding::passed("disk", usage)
     }];
     let millis = |micros: u64| format!("{:.1} ms", micros as f64 / 1000.0);
-    findings.extend(sync.as_ref().map(|sync| match sync {
-        Ok(micros) if *micros >= BAD_SYNC => {
+    findings.extend(sync_latency_micros.as_ref().map(|sync_latency_micros| match sync_latency_micros {
+        Ok(micros) if *micros >= CRITICAL_SYNC_MICROS => {
             let message =
                 format!("a synced write to {directory} takes {}, which delays every cluster write", millis(*micros));
-            Finding::bad(Verdict::Problem, "fsync", message, "move the directory to a dedicated local disk")
+            Finding::with_repair(Severity::Problem, "fsync", message, "move the directory to a dedicated local disk")
         }
-        Ok(micros) if *micros >= SLOW_SYNC => {
+        Ok(micros) if *micros >= SLOW_SYNC_MICROS => {
             let message =
                 format!("a synced write to {directory} takes {}, which is typical of a hard disk", millis(*micros));
-            Finding::bad(Verdict::Advice, "fsync", message, "put the server's data directory on an SSD")
+            Finding::with_repair(Severity::Advice, "fsync", message, "put the server's data directory on an SSD")
         }
         Ok(micros) => Finding::passed("fsync", format!("a synced write to {directory} takes {}", millis(*micros))),
-        Err(reason) => unknown("fsync", &format!("cannot write to {directory}: {reason}")),
+        Err(reason) => needs_root("fsync", &format!("cannot write to {directory}: {reason}")),
     }));
     findings
 }
 
-fn port(port: &Port, root: bool) -> Finding {
-    let Port { name, address, holder } = port;
-    match holder {
+fn check_port(port: &Port, root: bool) -> Finding {
+    let Port { name, address, owner } = port;
+    match owner {
         None => Finding::passed("ports", format!("{name} {address} is free")),
-        Some(Holder { agent: Some(true), text }) => {
-            Finding::passed("ports", format!("{name} {address}: the agent, {text}"))
+        Some(PortOwner { is_agent: Some(true), description }) => {
+            Finding::passed("ports", format!("{name} {address}: the agent, {description}"))
         }
-        Some(Holder { agent: None, .. }) if !root => unknown(
+        Some(PortOwner { is_agent: None, .. }) if !root => needs_root(
             "ports",
             &format!("{name} {address} is in use by the agent or another process; only root can see which"),
         ),
-        Some(Holder { text, .. }) => {
-            let message = format!("{name} {address} is in use: {text}");
+        Some(PortOwner { description, .. }) => {
+            let message = format!("{name} {address} is in use: {description}");
             let repair = format!("stop that process, or set ports {{ {name} = … }} in the configuration");
-            Finding::bad(Verdict::Problem, "ports", message, repair)
+            Finding::with_repair(Severity::Problem, "ports", message, repair)
         }
     }
 }
 
 /// A client cannot start without the executor.
-fn executor(search_paths: &[PathBuf]) -> Option<Finding> {
+fn check_executor(search_paths: &[PathBuf]) -> Option<Finding> {
     let searched: Vec<String> = search_paths.iter().map(|path| path.display().to_string()).collect();
     let message =
         format!("the binary nomadd-executor is missing, so a client cannot start; searched {}", searched.join(", "));
     let repair = "reinstall the package, or put nomadd-executor in the same directory as nomadd";
-    (!searched.is_empty()).then(|| Finding::bad(Verdict::Problem, "executor", message, repair))
+    (!searched.is_empty()).then(|| Finding::with_repair(Severity::Problem, "executor", message, repair))
 }
 
-fn open_files(limit: Limit) -> Finding {
-    let Limit { soft, of_agent } = limit;
-    let subject = if of_agent { "the agent" } else { "a process started from this shell" };
-    if soft >= LOW_FILE_LIMIT || !of_agent {
+fn check_open_files(limit: OpenFileLimit) -> Finding {
+    let OpenFileLimit { soft, is_agent_limit } = limit;
+    let subject = if is_agent_limit { "the agent" } else { "a process started from this shell" };
+    if soft >= LOW_FILE_LIMIT || !is_agent_limit {
         // An agent raises its own limit.
         return Finding::passed("files", format!("{subject} may open {soft} files"));
     }
     let message =
         format!("{subject} may open only {soft} files, which is enough for just a few hundred tasks and connections");
-    Finding::bad(Verdict::Advice, "files", message, "systemctl edit nomadd: [Service] LimitNOFILE=65536:1048576")
+    Finding::with_repair(
+        Severity::Advice,
+        "files",
+        message,
+        "systemctl edit nomadd: [Service] LimitNOFILE=65536:1048576",
+    )
 }
 
-fn secrets(facts: &Facts) -> Vec<Finding> {
-    if facts.exposed.is_empty() {
+fn check_secrets(facts: &Facts) -> Vec<Finding> {
+    if facts.exposed_secrets.is_empty() {
         // Only a valid configuration shows which files hold secrets.
         let is_known = matches!(facts.configuration, Configuration::Valid { .. } | Configuration::None);
         let passed = || Finding::passed("secrets", "no file with a secret can be read by other users");
         return is_known.then(passed).into_iter().collect();
     }
-    let exposed = facts.exposed.iter().map(|(path, what)| {
+    let exposed = facts.exposed_secrets.iter().map(|(path, secret_kind)| {
         let path = path.display();
-        Finding::bad(
-            Verdict::Problem,
+        Finding::with_repair(
+            Severity::Problem,
             "secrets",
-            format!("every user can read {path}, which holds {what}"),
+            format!("every user can read {path}, which holds {secret_kind}"),
             format!("chmod o-rwx {path}"),
         )
     });

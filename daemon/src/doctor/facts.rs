@@ -7,29 +7,29 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// The distribution.
-    pub family: Family,
+    pub family: DistroFamily,
     /// Whether the doctor runs as root. Other users cannot inspect everything.
-    pub root: bool,
+    pub is_root: bool,
     /// The kernel's release, `6.1.0-18-amd64`.
     pub kernel: String,
     /// Whether overlayfs is available.
-    pub overlay: bool,
+    pub has_overlay: bool,
     /// Whether system calls can be filtered.
-    pub seccomp: bool,
+    pub has_seccomp: bool,
     /// Whether the kernel supports bridges.
-    pub bridge: bool,
+    pub has_bridge: bool,
     /// The cgroup setup.
     pub cgroups: Cgroups,
     /// The name of process 1.
     pub init: String,
     /// Whether the system bus responds; `None` if the host is not expected to have one.
-    pub bus: Option<Result<(), String>>,
+    pub system_bus: Option<Result<(), String>>,
     /// The CNI plugins that are missing.
     pub missing_plugins: Vec<String>,
     /// The directories searched for plugins.
     pub plugin_dirs: Vec<PathBuf>,
     /// The iptables version, or the reason that it does not work.
-    pub firewall: Option<Result<String, String>>,
+    pub iptables: Option<Result<String, String>>,
     /// The kernel modules that the rules of the bridge need and iptables cannot load.
     pub missing_modules: Vec<&'static str>,
     /// firewalld, if it runs.
@@ -37,17 +37,17 @@ pub struct Facts {
     /// Whether the `nft` binary is missing.
     pub lacks_nft: bool,
     /// The addresses at which other hosts can use the API with neither a token nor a client certificate.
-    pub open_api: Vec<String>,
+    pub unprotected_api_addresses: Vec<String>,
     /// Whether the clock is synchronized (NTP); `None` if unknown.
-    pub synchronized: Option<bool>,
+    pub clock_synchronized: Option<bool>,
     /// How many seconds the agent's newest file is in the future.
-    pub ahead_seconds: i64,
+    pub future_mtime_seconds: i64,
     /// The disk of each of the agent's directories.
     pub disks: BTreeMap<PathBuf, Disk>,
     /// The agent's ports.
     pub ports: Vec<Port>,
     /// How many files the agent may open.
-    pub open_files: Limit,
+    pub open_files: OpenFileLimit,
     /// The paths searched for the executor, if it was not found.
     pub executor_search_paths: Vec<PathBuf>,
     /// A message for each other helper binary that is missing.
@@ -55,9 +55,9 @@ pub struct Facts {
     /// The configuration.
     pub configuration: Configuration,
     /// World-readable files with secrets, each with a description of the secret.
-    pub exposed: Vec<(PathBuf, String)>,
+    pub exposed_secrets: Vec<(PathBuf, String)>,
     /// Configured directories that do not exist, each with its purpose.
-    pub absent: Vec<(String, PathBuf)>,
+    pub missing_dirs: Vec<(String, PathBuf)>,
 }
 
 /// How firewalld treats the bridge.
@@ -71,7 +71,7 @@ pub struct Firewalld {
 
 /// The distribution family, by package manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Family {
+pub enum DistroFamily {
     /// apt.
     Debian,
     /// dnf.
@@ -94,13 +94,13 @@ pub struct Cgroups {
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     /// Bytes that the agent may still use.
-    pub free: u64,
+    pub free_bytes: u64,
     /// The total size, in bytes.
-    pub total: u64,
+    pub total_bytes: u64,
     /// Percent of the inodes in use.
-    pub inodes: u64,
+    pub inodes_used_percent: u64,
     /// The latency of a small synced write in microseconds, or the reason that it could not be measured.
-    pub sync: Option<Result<u64, String>>,
+    pub sync_latency_micros: Option<Result<u64, String>>,
 }
 
 /// A port that the agent listens on.
@@ -111,25 +111,25 @@ pub struct Port {
     /// The bind address.
     pub address: String,
     /// The process that listens there, if any.
-    pub holder: Option<Holder>,
+    pub owner: Option<PortOwner>,
 }
 
 /// The process that listens on a port.
 #[derive(Clone, Debug, Default)]
-pub struct Holder {
+pub struct PortOwner {
     /// A description for the user.
-    pub text: String,
+    pub description: String,
     /// Whether it is an agent; `None` when its process was not found.
-    pub agent: Option<bool>,
+    pub is_agent: Option<bool>,
 }
 
 /// The open file limit.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Limit {
+pub struct OpenFileLimit {
     /// The soft limit.
     pub soft: u64,
     /// Whether this is a running agent's limit, and not the doctor's own.
-    pub of_agent: bool,
+    pub is_agent_limit: bool,
 }
 
 /// The result of loading the agent's configuration.
@@ -148,7 +148,7 @@ pub enum Configuration {
     /// The configuration is invalid.
     Invalid(String),
     /// A given path does not exist.
-    Absent(PathBuf),
+    NotFound(PathBuf),
     /// The current user cannot read it.
     Unreadable(String),
 }

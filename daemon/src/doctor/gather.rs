@@ -21,46 +21,46 @@ const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\
 
 /// Collects all facts; `files` are the agent's configuration.
 pub fn collect_facts(files: &[PathBuf]) -> Facts {
-    let (config, configuration) = configure(files);
+    let (config, configuration) = load_config(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
     let dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
     let mut facts = Facts {
-        family: host::family(),
-        root: rustix::process::geteuid().is_root(),
-        kernel: host::kernel(),
-        overlay: host::has_overlay(),
-        seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
-        bridge: nomadd_network::fingerprint::has_bridges(),
+        family: host::distro_family(),
+        is_root: rustix::process::geteuid().is_root(),
+        kernel: host::kernel_release(),
+        has_overlay: host::has_overlay(),
+        has_seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
+        has_bridge: nomadd_network::fingerprint::supports_bridges(),
         cgroups: host::cgroups(),
-        init: host::init(),
-        bus: host::bus(),
+        init: host::init_process_name(),
+        system_bus: host::probe_system_bus(),
         missing_plugins: host::missing_plugins(&dirs),
         plugin_dirs: dirs,
-        firewall: host::firewall(),
+        iptables: host::iptables_version(),
         missing_modules: netfilter::missing_modules(),
         firewalld: network
             .as_ref()
             .and_then(|network| netfilter::firewalld(&network.bridge_name, &network.bridge_subnet)),
-        lacks_nft: nomadd_network::rules::find("nft").is_err(),
-        open_api: config.as_ref().map(agent::open_api).unwrap_or_default(),
+        lacks_nft: nomadd_network::rules::find_tool("nft").is_err(),
+        unprotected_api_addresses: config.as_ref().map(agent::unprotected_api_addresses).unwrap_or_default(),
         missing_helpers: agent::missing_helpers(),
-        synchronized: host::synchronized(),
-        ahead_seconds: 0,
+        clock_synchronized: host::is_clock_synchronized(),
+        future_mtime_seconds: 0,
         disks: BTreeMap::new(),
         ports: Vec::new(),
-        open_files: agent::open_files(None),
+        open_files: agent::open_file_limit(None),
         configuration,
         executor_search_paths: agent::executor_search_paths(),
-        exposed: Vec::new(),
-        absent: Vec::new(),
+        exposed_secrets: Vec::new(),
+        missing_dirs: Vec::new(),
     };
     if let Some(config) = &config {
         let (ports, pid) = agent::ports(config);
         facts.ports = ports;
-        facts.open_files = agent::open_files(pid);
-        facts.exposed = agent::exposed(config, files);
-        facts.absent = agent::absent(config);
-        facts.ahead_seconds = agent::state_dirs(config)
+        facts.open_files = agent::open_file_limit(pid);
+        facts.exposed_secrets = agent::exposed_secrets(config, files);
+        facts.missing_dirs = agent::missing_dirs(config);
+        facts.future_mtime_seconds = agent::state_dirs(config)
             .iter()
             .map(|directory| disk::seconds_in_future(directory))
             .max()
@@ -72,7 +72,7 @@ pub fn collect_facts(files: &[PathBuf]) -> Facts {
 }
 
 /// Loads the configuration, falling back to the defaults, and reports the result.
-fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
+fn load_config(files: &[PathBuf]) -> (Option<Config>, Configuration) {
     let interfaces = interfaces::read();
     let fallback = || {
         let flags = [DEFAULTS.to_owned()];
@@ -82,7 +82,7 @@ fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
         return (fallback(), Configuration::None);
     }
     if let Some(path) = files.iter().find(|path| path.try_exists().is_ok_and(|exists| !exists)) {
-        return (fallback(), Configuration::Absent(path.clone()));
+        return (fallback(), Configuration::NotFound(path.clone()));
     }
     let sources = match nomadd_config::read(files) {
         Ok(sources) => sources,
@@ -113,8 +113,8 @@ mod tests {
 
     #[test]
     fn a_missing_path_is_not_reported_as_unreadable() {
-        let (_, configuration) = configure(&["/nowhere".into()]);
-        assert!(matches!(configuration, Configuration::Absent(_)), "{configuration:?}");
+        let (_, configuration) = load_config(&["/nowhere".into()]);
+        assert!(matches!(configuration, Configuration::NotFound(_)), "{configuration:?}");
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
         let file = directory.path().join("agent.hcl");
         let is_valid = |tls: &str| {
             std::fs::write(&file, format!("{DEFAULTS}{tls}")).unwrap();
-            matches!(configure(std::slice::from_ref(&file)).1, Configuration::Valid { .. })
+            matches!(load_config(std::slice::from_ref(&file)).1, Configuration::Valid { .. })
         };
         assert!(is_valid(""));
         assert!(!is_valid(

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use serde_json::json;
 
-use crate::doctor::checks::{Finding, Verdict, exit_code};
+use crate::doctor::checks::{Finding, Severity, exit_code};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,10 +20,10 @@ pub enum Format {
 pub fn write(findings: &[Finding], format: Format) {
     let mut out = io::stdout().lock();
     let text = match format {
-        Format::Json => format!("{:#}\n", json(findings)),
+        Format::Json => format!("{:#}\n", render_json(findings)),
         Format::Text => {
             let coloured = out.is_terminal() && std::env::var_os("NO_COLOR").is_none();
-            lines(findings, if coloured { Colour::On } else { Colour::Off })
+            render_text(findings, if coloured { Colour::On } else { Colour::Off })
         }
     };
     drop(out.write_all(text.as_bytes()));
@@ -35,38 +35,40 @@ enum Colour {
     Off,
 }
 
-fn label_and_colour(verdict: Verdict) -> (&'static str, &'static str) {
+fn label_and_colour(verdict: Severity) -> (&'static str, &'static str) {
     match verdict {
-        Verdict::Passed => ("ok", "32"),
-        Verdict::Advice => ("advice", "33"),
-        Verdict::Unknown => ("unknown", "35"),
-        Verdict::Problem => ("problem", "31"),
+        Severity::Passed => ("ok", "32"),
+        Severity::Advice => ("advice", "33"),
+        Severity::Unknown => ("unknown", "35"),
+        Severity::Problem => ("problem", "31"),
     }
 }
 
-fn lines(findings: &[Finding], colour: Colour) -> String {
+fn render_text(findings: &[Finding], colour: Colour) -> String {
     let mut text = String::new();
     for Finding { check, verdict, message, repair } in findings {
-        let (word, code) = label_and_colour(*verdict);
-        let padded = format!("{word:<8}");
+        let (verdict_label, code) = label_and_colour(*verdict);
+        let padded = format!("{verdict_label:<8}");
         let label = if colour == Colour::On { format!("\u{1b}[{code}m{padded}\u{1b}[0m") } else { padded };
         text.push_str(&format!("{label} {check:<14} {message}\n"));
         if let Some(repair) = repair {
             text.push_str(&format!("{:<8} {:<14} repair: {repair}\n", "", ""));
         }
     }
-    let count = |wanted: Verdict| findings.iter().filter(|finding| finding.verdict == wanted).count();
-    let plural = |count: usize, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
+    let count = |target: Severity| findings.iter().filter(|finding| finding.verdict == target).count();
+    let plural = |count: usize, singular: &str, plural_form: &str| {
+        format!("{count} {}", if count == 1 { singular } else { plural_form })
+    };
     text.push_str(&format!(
         "\n{}, {}, {}.\n",
-        plural(count(Verdict::Problem), "problem", "problems"),
-        plural(count(Verdict::Advice), "recommendation", "recommendations"),
-        plural(count(Verdict::Unknown), "incomplete check", "incomplete checks"),
+        plural(count(Severity::Problem), "problem", "problems"),
+        plural(count(Severity::Advice), "recommendation", "recommendations"),
+        plural(count(Severity::Unknown), "incomplete check", "incomplete checks"),
     ));
     text
 }
 
-fn json(findings: &[Finding]) -> serde_json::Value {
+fn render_json(findings: &[Finding]) -> serde_json::Value {
     let to_json = |Finding { check, verdict, message, repair }: &Finding| json!({ "Check": check, "Verdict": label_and_colour(*verdict).0, "Message": message, "Repair": repair });
     json!({ "ExitCode": exit_code(findings), "Findings": findings.iter().map(to_json).collect::<Vec<_>>() })
 }
@@ -83,15 +85,15 @@ mod tests {
             repair: repair.map(str::to_owned),
         };
         vec![
-            finding("kernel", Verdict::Passed, "Linux 6.1", None),
-            finding("cni", Verdict::Advice, "missing", Some("apt-get install x")),
-            finding("ports", Verdict::Problem, "taken", Some("end it")),
+            finding("kernel", Severity::Passed, "Linux 6.1", None),
+            finding("cni", Severity::Advice, "missing", Some("apt-get install x")),
+            finding("ports", Severity::Problem, "taken", Some("end it")),
         ]
     }
 
     #[test]
     fn lines_are_coloured_only_on_request() {
-        let plain = lines(&findings(), Colour::Off);
+        let plain = render_text(&findings(), Colour::Off);
         assert_eq!(
             plain,
             "ok       kernel         Linux 6.1\n\
@@ -101,13 +103,13 @@ mod tests {
              \x20                       repair: end it\n\
              \n1 problem, 1 recommendation, 0 incomplete checks.\n"
         );
-        let coloured = lines(&findings(), Colour::On);
+        let coloured = render_text(&findings(), Colour::On);
         assert!(coloured.contains("\u{1b}[31mproblem \u{1b}[0m ports"), "{coloured}");
     }
 
     #[test]
-    fn programs_get_an_object_with_the_exit_code() {
-        let value = json(&findings());
+    fn json_output_includes_the_exit_code() {
+        let value = render_json(&findings());
         assert_eq!(value["ExitCode"], 1);
         assert_eq!(value["Findings"][1]["Repair"], "apt-get install x");
         assert_eq!(value["Findings"][0]["Repair"], serde_json::Value::Null);

@@ -20,7 +20,7 @@ const MAX_PEERS: usize = 16;
 /// The file's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Saved {
+pub struct PersistedPool {
     /// The bound port.
     pub port: u16,
     /// The client's join addresses as written. Once they change, the rest may belong to another cluster and is dropped.
@@ -35,7 +35,7 @@ pub struct Saved {
 pub struct Store {
     path: PathBuf,
     is_server: bool,
-    saved: Mutex<Saved>,
+    saved: Mutex<PersistedPool>,
 }
 
 impl Store {
@@ -44,25 +44,25 @@ impl Store {
         let (client, is_server) = (&config.client, config.server.enabled);
         let path = if is_server { &dirs.server } else { &dirs.state }.join("hosts.json");
         let configured = [&client.servers[..], &client.join.start, &client.join.retry].concat();
-        let read = nomadd_fs::read_bytes(&path, MAX_STATE_FILE_BYTES)
+        let loaded = nomadd_fs::read_bytes(&path, MAX_STATE_FILE_BYTES)
             .ok()
-            .and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
-        let mut saved = read.unwrap_or_default();
+            .and_then(|bytes| serde_json::from_slice::<PersistedPool>(&bytes).ok());
+        let mut saved = loaded.unwrap_or_default();
         if saved.configured != configured {
-            saved = Saved { port: saved.port, configured, ..Saved::default() };
+            saved = PersistedPool { port: saved.port, configured, ..PersistedPool::default() };
         }
         Self { path, is_server, saved: Mutex::new(saved) }
     }
 
     /// The state that was last loaded or saved.
-    pub fn saved(&self) -> Saved {
+    pub fn saved(&self) -> PersistedPool {
         self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Writes the file if its content has changed. Seeds are included because a client that cannot gossip has no other peers.
     pub async fn save(&self, pool: &HostPool, seeds: &[SocketAddr], runtime: &Runtime) {
         let before = self.saved();
-        let mut saved = Saved { port: pool.address().port(), ..before.clone() };
+        let mut saved = PersistedPool { port: pool.address().port(), ..before.clone() };
         if !self.is_server && pool.gossip().is_some() {
             saved.credentials = Some(pool.credentials());
             saved.peers = pool.peers(MAX_PEERS);
@@ -81,6 +81,6 @@ impl Store {
     }
 }
 
-fn write(path: &Path, saved: &Saved) -> io::Result<()> {
+fn write(path: &Path, saved: &PersistedPool) -> io::Result<()> {
     nomadd_fs::write_atomic(path, serde_json::to_vec(saved)?, 0o600, Durability::Unsynced)
 }

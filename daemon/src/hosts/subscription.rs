@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use nomadd_client::Client;
-use nomadd_gossip::hosts::{Credentials, Probe, Push, Sighting, WitnessReport};
+use nomadd_gossip::hosts::{Credentials, Probe, ProbeResult, Push, WitnessReport};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reachability, RpcError, encode};
 use nomadd_runtime::Backoff;
@@ -30,20 +30,20 @@ pub(super) struct Subscriber {
     pub connection: Arc<dyn Connection>,
     pub credentials: Credentials,
     pub network: Network,
-    pub member: Arc<Membership>,
+    pub membership: Arc<Membership>,
     /// Whether to use the credentials that the server pushes. False on an agent whose local server issues them.
-    pub takes_credentials: bool,
+    pub accepts_credentials: bool,
 }
 
 impl Subscriber {
     pub(super) async fn run(self) {
-        let saved = self.member.store.saved();
-        if let Some(credentials) = saved.credentials.filter(|_| self.takes_credentials) {
-            self.member.apply(credentials).await;
-            self.member.seeds.send_replace(saved.peers);
+        let saved = self.membership.store.saved();
+        if let Some(credentials) = saved.credentials.filter(|_| self.accepts_credentials) {
+            self.membership.apply_credentials(credentials).await;
+            self.membership.seeds.send_replace(saved.peers);
         }
-        self.client.registered().await;
-        let seeds = &self.member.runtime.seeds;
+        self.client.wait_until_registered().await;
+        let seeds = &self.membership.runtime.seeds;
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(seeds, 0.5);
         loop {
             match self.serve().await {
@@ -70,14 +70,14 @@ impl Subscriber {
             };
             match push {
                 None => return Ok(()),
-                Some(Ok(Push::Pool { credentials, seeds })) if self.takes_credentials => {
-                    if self.member.pool.gossip().is_none() || self.member.pool.credentials() != credentials {
-                        self.member.apply(credentials).await;
+                Some(Ok(Push::Pool { credentials, seeds })) if self.accepts_credentials => {
+                    if self.membership.pool.gossip().is_none() || self.membership.pool.credentials() != credentials {
+                        self.membership.apply_credentials(credentials).await;
                     }
-                    self.member.seeds.send_replace(seeds);
+                    self.membership.seeds.send_replace(seeds);
                 }
                 Some(Ok(Push::Probe { id, probe })) if probes.len() < MAX_PROBES => {
-                    probes.push(self.witness(id, probe))
+                    probes.push(self.probe_and_report(id, probe))
                 }
                 // Messages added by a later release are skipped too.
                 Some(_) => {}
@@ -85,27 +85,27 @@ impl Subscriber {
         }
     }
 
-    async fn witness(&self, id: u64, probe: Probe) {
-        let report = WitnessReport { credentials: self.credentials, id, sighting: self.probe(&probe).await };
+    async fn probe_and_report(&self, id: u64, probe: Probe) {
+        let report = WitnessReport { credentials: self.credentials, id, result: self.probe(&probe).await };
         drop(timeout(REPORT_TIMEOUT, call::<_, Acknowledged>(&*self.connection, Method::NodeWitness, &report)).await);
     }
 
     /// Probes an address; the first response decides.
-    async fn probe(&self, probe: &Probe) -> Option<Sighting> {
+    async fn probe(&self, probe: &Probe) -> Option<ProbeResult> {
         let millis = |count: u16| Duration::from_millis(count.into());
         let (address, deadline) = (&probe.address.to_string(), Instant::now() + millis(probe.timeout_ms));
         let attempt = |delay: u16| async move {
             sleep(millis(delay)).await;
-            timeout_at(deadline, self.network.probe(address)).await.unwrap_or(Reachability::Silent)
+            timeout_at(deadline, self.network.probe(address)).await.unwrap_or(Reachability::Unresponsive)
         };
         let mut attempts: FuturesUnordered<_> =
             probe.attempts_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
         let mut sighting = None;
         while let Some(reachability) = attempts.next().await {
             match reachability {
-                Reachability::Answers => return Some(Sighting::Answers),
-                Reachability::Refuses => return Some(Sighting::Refuses),
-                Reachability::Silent => sighting = Some(Sighting::Silent),
+                Reachability::Responsive => return Some(ProbeResult::Accepted),
+                Reachability::PortClosed => return Some(ProbeResult::Refused),
+                Reachability::Unresponsive => sighting = Some(ProbeResult::NoResponse),
                 Reachability::Unknown => {}
             }
         }

@@ -3,12 +3,12 @@
 use metrics_util::storage::Summary;
 
 /// The length of an interval in seconds, as in Nomad.
-pub const INTERVAL: u64 = 10;
+pub const INTERVAL_SECS: u64 = 10;
 
 /// The relative error of a quantile. At this value a sketch takes 1 KiB per order of magnitude of its samples.
-const ERROR: f64 = 0.01;
+const RELATIVE_ERROR: f64 = 0.01;
 /// Enough for seventeen powers of ten.
-const BUCKETS: u32 = 2048;
+const MAX_BUCKETS: u32 = 2048;
 /// One nanosecond, since values are in milliseconds. Smaller values count as 0.
 const MIN_VALUE: f64 = 1e-6;
 
@@ -27,7 +27,7 @@ pub struct Distribution {
 #[derive(Clone)]
 pub struct Interval {
     number: u64,
-    squares: f64,
+    sum_of_squares: f64,
     sketch: Summary,
 }
 
@@ -38,18 +38,18 @@ impl Distribution {
         self.sum += value;
         // A thread with an older interval number may arrive after one with a newer number.
         if self.intervals.last().is_none_or(|newest| newest.number < current_interval) {
-            self.intervals.retain(|before| before.number + 1 == current_interval);
-            let sketch = Summary::new(ERROR, BUCKETS, MIN_VALUE);
-            self.intervals.push(Interval { number: current_interval, squares: 0.0, sketch });
+            self.intervals.retain(|previous| previous.number + 1 == current_interval);
+            let sketch = Summary::new(RELATIVE_ERROR, MAX_BUCKETS, MIN_VALUE);
+            self.intervals.push(Interval { number: current_interval, sum_of_squares: 0.0, sketch });
         }
         if let Some(newest) = self.intervals.last_mut() {
-            newest.squares += value * value;
+            newest.sum_of_squares += value * value;
             newest.sketch.add(value);
         }
     }
 
     /// The interval that has just ended, or the current one if that had no samples.
-    pub fn newest(&self, current_interval: u64) -> Option<&Interval> {
+    pub fn reported_interval(&self, current_interval: u64) -> Option<&Interval> {
         self.intervals.iter().find(|interval| interval.number + 1 >= current_interval)
     }
 }
@@ -72,12 +72,12 @@ impl Interval {
         self.sketch.max()
     }
     /// The sample standard deviation; 0 for a single sample.
-    pub fn deviation(&self) -> f64 {
+    pub fn stddev(&self) -> f64 {
         let (count, sum) = (self.count() as f64, self.sum());
         if count < 2.0 {
             return 0.0;
         }
-        ((count * self.squares - sum * sum) / (count * (count - 1.0))).max(0.0).sqrt()
+        ((count * self.sum_of_squares - sum * sum) / (count * (count - 1.0))).max(0.0).sqrt()
     }
     /// The quantile for a fraction between 0 and 1.
     pub fn quantile(&self, fraction: f64) -> f64 {
@@ -104,17 +104,19 @@ mod tests {
         let distribution = distribution_of(&[(1.0, 4), (3.0, 4), (50.0, 5), (7.0, 4)]);
         assert_eq!((distribution.count, distribution.sum), (4, 61.0));
         let reported = |current_interval| {
-            distribution.newest(current_interval).map(|interval| (interval.count(), interval.sum(), interval.max()))
+            distribution
+                .reported_interval(current_interval)
+                .map(|interval| (interval.count(), interval.sum(), interval.max()))
         };
         assert_eq!(reported(4), Some((2, 4.0, 3.0)), "the first interval is reported while it is current");
         assert_eq!(reported(5), Some((2, 4.0, 3.0)));
         assert_eq!(reported(6), Some((2, 57.0, 50.0)), "a late sample counts for the newer interval");
         assert_eq!(reported(7), None, "there are no recent samples");
-        assert_eq!(distribution_of(&[(1.0, 4), (2.0, 9)]).newest(9).map(Interval::sum), Some(2.0));
+        assert_eq!(distribution_of(&[(1.0, 4), (2.0, 9)]).reported_interval(9).map(Interval::sum), Some(2.0));
     }
 
     #[test]
-    fn quantiles_are_those_of_the_samples() {
+    fn quantiles_match_the_samples() {
         let hundred: Vec<(f64, u64)> = (1..=100).map(|value| (f64::from(value), 0)).collect();
         for (samples, fraction, expected) in [
             (&hundred[..], 0.5, 50.0),
@@ -124,14 +126,14 @@ mod tests {
             (&hundred[..2], 0.5, 1.0),
             (&hundred[..2], 0.99, 2.0),
         ] {
-            let found = distribution_of(samples).newest(0).unwrap().quantile(fraction);
+            let found = distribution_of(samples).reported_interval(0).unwrap().quantile(fraction);
             assert!((found / expected - 1.0).abs() < 0.011, "{fraction} of {}: {found}", samples.len());
         }
     }
 
     #[test]
-    fn the_deviation_is_that_of_a_sample() {
-        let deviation = |samples: &[(f64, u64)]| distribution_of(samples).newest(0).unwrap().deviation();
+    fn stddev_is_the_sample_standard_deviation() {
+        let deviation = |samples: &[(f64, u64)]| distribution_of(samples).reported_interval(0).unwrap().stddev();
         assert_eq!((deviation(&[(2.0, 0), (4.0, 0), (6.0, 0)]), deviation(&[(0.3, 0)])), (2.0, 0.0));
     }
 }

@@ -42,7 +42,7 @@ impl Random {
 }
 
 /// Resident memory of this process in bytes.
-fn resident() -> usize {
+fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     status.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).unwrap_or_default() * 4096
 }
@@ -91,21 +91,21 @@ fn plan(
     random: &mut Random,
     nodes: &[NodeId],
     number: usize,
-    first: usize,
+    first_index: usize,
 ) -> (Plan, Vec<AllocationId>) {
     let id = job_name(number);
     let current = state.job("default", &id);
     let mut ids = Vec::with_capacity(BATCH);
     let prefix = random.next().to_le_bytes();
     let placements = (0..BATCH)
-        .map(|at| {
+        .map(|offset| {
             // As in the scheduler, the IDs of one evaluation share a prefix.
             let mut id = random.id();
             id[..2].copy_from_slice(&prefix[..2]);
             let id = AllocationId(id);
             ids.push(id);
             let node_id = nodes[(random.next() % nodes.len() as u64) as usize];
-            Placement { id, node_id, index: (first + at) as u64, ..Placement::default() }
+            Placement { id, node_id, index: (first_index + offset) as u64, ..Placement::default() }
         })
         .collect();
     let batch = PlacementBatch {
@@ -128,12 +128,12 @@ fn plan(
     (plan, ids)
 }
 
-fn running(ids: &[AllocationId]) -> Command {
+fn running_update(ids: &[AllocationId]) -> Command {
     let update = |id: &AllocationId| {
         let events = vec![
             TaskEvent::new(TaskEventKind::Received, Time(1_700_000_000_000_000_000)),
             TaskEvent::new(TaskEventKind::Setup, Time(1_700_000_000_100_000_000))
-                .with(detail::MESSAGE, "Building Task Directory"),
+                .with_detail(detail::MESSAGE, "Building Task Directory"),
             TaskEvent::new(TaskEventKind::Started, Time(1_700_000_000_200_000_000)),
         ];
         let state = TaskState {
@@ -175,11 +175,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         index += 1;
     }
 
-    let before = resident();
+    let before = resident_bytes();
     let mut placed = 0;
-    let (mut seconds, mut cpu_time, mut slowest, mut updating) = (0.0f64, 0.0f64, 0.0f64, 0.0f64);
+    let (mut plan_seconds, mut cpu_time, mut slowest, mut update_seconds) = (0.0f64, 0.0f64, 0.0f64, 0.0f64);
     let mut held_snapshot = state.clone();
-    let mut all = Vec::with_capacity(total);
+    let mut all_ids = Vec::with_capacity(total);
     while placed < total {
         let (plan, ids) = plan(&state, &mut random, &nodes, placed / BATCH % JOBS, placed);
         let command = Command::PlanResults(PlanResults { plans: vec![plan], evaluations: Vec::new() });
@@ -188,35 +188,42 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let elapsed = start.elapsed().as_secs_f64();
         cpu_time += cpu_seconds() - cpu;
         assert!(matches!(&applied.response, Response::Plans(results) if results[0].placed == BATCH as u64));
-        seconds += elapsed;
+        plan_seconds += elapsed;
         slowest = slowest.max(elapsed);
         // Drop the previous batch's snapshot and hold one of this batch.
         held_snapshot = state.clone();
         placed += ids.len();
-        all.extend(ids);
+        all_ids.extend(ids);
         index += 1;
     }
     print_result(
         "state: allocations upserted by plan results",
         "allocations/s",
         HIGHER,
-        placed as f64 / seconds,
+        placed as f64 / plan_seconds,
         Some(150_000),
         placed,
     );
     print_result("state: the same per second of CPU", "allocations/s", HIGHER, placed as f64 / cpu_time, None, placed);
     print_result("state: the same, slowest batch", "allocations/s", HIGHER, BATCH as f64 / slowest, None, placed);
-    for ids in all.chunks(BATCH) {
-        let encoded = running(ids).encode()?;
+    for ids in all_ids.chunks(BATCH) {
+        let encoded = running_update(ids).encode()?;
         let command = Command::decode(&encoded)?;
         let start = Instant::now();
         state.apply(index, Time(3), command);
-        updating += start.elapsed().as_secs_f64();
+        update_seconds += start.elapsed().as_secs_f64();
         held_snapshot = state.clone();
         index += 1;
     }
-    print_result("state: updates of clients", "allocations/s", HIGHER, all.len() as f64 / updating, None, placed);
-    let bytes = (resident() - before) as f64 / placed as f64;
+    print_result(
+        "state: updates of clients",
+        "allocations/s",
+        HIGHER,
+        all_ids.len() as f64 / update_seconds,
+        None,
+        placed,
+    );
+    let bytes = (resident_bytes() - before) as f64 / placed as f64;
     print_result("state: memory per running allocation", "bytes", LOWER, bytes, Some(1536), placed);
     assert_eq!(held_snapshot.allocation_count(), placed);
 
@@ -227,11 +234,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     print_result("state: snapshot written", "allocations/s", HIGHER, rate, None, placed);
     print_result("state: snapshot per allocation", "bytes", LOWER, bytes.len() as f64 / placed as f64, None, placed);
     let start = Instant::now();
-    let read = snapshot::read(bytes.as_slice())?;
+    let restored = snapshot::read(bytes.as_slice())?;
     let rate = placed as f64 / start.elapsed().as_secs_f64();
     print_result("state: snapshot read", "allocations/s", HIGHER, rate, None, placed);
-    assert!(read == state, "the snapshot round-trips");
-    drop((read, bytes));
+    assert!(restored == state, "the snapshot round-trips");
+    drop((restored, bytes));
     let start = Instant::now();
     let mut clones = 0usize;
     for _ in 0..100_000 {

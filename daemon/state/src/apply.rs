@@ -50,14 +50,14 @@ impl State {
     /// Applies the command at a log index. `now` is the leader's time when it was proposed.
     pub fn apply(&mut self, index: u64, now: Time, command: Command) -> Applied {
         let mut applier = Applier::new(self, index, now);
-        let response = applier.command(command, 0);
+        let response = applier.apply_command(command, 0);
         applier.finish(response)
     }
 }
 
 /// The parts of a job that a command changed. Watchers are notified and the status is recomputed once, at the end.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Touched {
+pub(crate) struct JobChanges {
     pub(crate) job: bool,
     pub(crate) allocations: bool,
     pub(crate) evaluations: bool,
@@ -70,21 +70,21 @@ pub(crate) struct Applier<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) index: u64,
     pub(crate) now: Time,
-    pub(crate) touched: BTreeMap<JobKey, Touched>,
-    tables: [bool; Table::ALL.len()],
+    pub(crate) touched_jobs: BTreeMap<JobKey, JobChanges>,
+    changed_tables: [bool; Table::ALL.len()],
     changes: Vec<WatchKey>,
     events: Vec<Event>,
-    assigned: Vec<(NodeId, AllocationId)>,
+    node_updates: Vec<(NodeId, AllocationId)>,
     /// The kind of all events of this command, unless it depends on their subjects.
-    kind: Option<EventKind>,
+    event_kind: Option<EventKind>,
     /// The allocation that was written last, which saves a table lookup for its event.
-    latest: Option<Arc<Allocation>>,
+    last_written: Option<Arc<Allocation>>,
     /// Deployments that already have an event, so that many allocation updates produce only one.
     deployments_with_event: BTreeSet<DeploymentId>,
 }
 
 /// The event kind that Nomad uses for all events of a command.
-const fn kind_of(command: &Command) -> Option<EventKind> {
+const fn event_kind_for(command: &Command) -> Option<EventKind> {
     match command {
         Command::JobRegister(_) | Command::JobScale(_) | Command::PeriodicLaunch(_) | Command::JobDispatch(_) => {
             Some(EventKind::JobRegistered)
@@ -106,26 +106,26 @@ impl<'a> Applier<'a> {
             state,
             index,
             now,
-            touched: BTreeMap::new(),
-            tables: [false; Table::ALL.len()],
+            touched_jobs: BTreeMap::new(),
+            changed_tables: [false; Table::ALL.len()],
             changes: Vec::new(),
             events: Vec::new(),
-            assigned: Vec::new(),
-            kind: None,
-            latest: None,
+            node_updates: Vec::new(),
+            event_kind: None,
+            last_written: None,
             deployments_with_event: BTreeSet::new(),
         }
     }
 
-    fn command(&mut self, command: Command, depth: usize) -> Response {
-        self.kind = kind_of(&command);
+    fn apply_command(&mut self, command: Command, depth: usize) -> Response {
+        self.event_kind = event_kind_for(&command);
         match command {
             Command::Noop => self.ok(),
             Command::Batch(commands) if depth < MAX_BATCH_DEPTH => Response::Batch(
                 commands
                     .into_iter()
                     .map(|command| {
-                        let response = self.command(command, depth + 1);
+                        let response = self.apply_command(command, depth + 1);
                         // The next command must see the job statuses that result from this one.
                         self.update_touched_jobs();
                         response
@@ -147,12 +147,12 @@ impl<'a> Applier<'a> {
             Command::NodeDrain(command) => self.node_drain(command),
             Command::NodeEvents(command) => self.node_events(command),
             Command::EvaluationUpsert(command) => {
-                self.evaluations(command.evaluations);
+                self.upsert_evaluations(command.evaluations);
                 self.ok()
             }
             Command::EvaluationDelete(command) => self.evaluation_delete(&command),
-            Command::AllocationClientUpdate(command) => self.client_updates(command),
-            Command::AllocationDesiredTransition(command) => self.desired_transitions(command),
+            Command::AllocationClientUpdate(command) => self.apply_client_updates(command),
+            Command::AllocationDesiredTransition(command) => self.apply_desired_transitions(command),
             Command::PlanResults(command) => self.plan_results(command),
             Command::DeploymentStatus(command) => self.deployment_status(command),
             Command::DeploymentPromote(command) => self.deployment_promote(command),
@@ -166,7 +166,7 @@ impl<'a> Applier<'a> {
             Command::NodePoolDelete(command) => self.node_pool_delete(&command),
             Command::RootKeyUpsert(command) => self.root_key_upsert(command),
             Command::RootKeyDelete(command) => self.root_key_delete(&command),
-            Command::ClusterId(command) => self.cluster_id(command),
+            Command::ClusterId(command) => self.cluster_id_set(command),
             Command::CommandSetRaise(command) => self.command_set_raise(&command),
             Command::Rehearsal(command) => self.rehearsal(command),
             Command::ServiceDelete(command) => self.service_delete(&command),
@@ -206,46 +206,48 @@ impl<'a> Applier<'a> {
         self.update_touched_jobs();
         self.state.index = self.state.index.max(self.index);
         for table in Table::ALL {
-            if self.tables[table as usize] {
+            if self.changed_tables[table as usize] {
                 self.state.table_indexes[table as usize] = self.index;
                 self.changes.push(WatchKey::Table(table));
             }
         }
         let state = &*self.state;
-        self.events.iter_mut().for_each(|event| event.payload = event.payload.take().or_else(|| payload(state, event)));
-        self.assigned.sort_unstable();
-        self.assigned.dedup();
-        Applied { response, changes: self.changes, events: self.events, assigned: self.assigned }
+        self.events
+            .iter_mut()
+            .for_each(|event| event.payload = event.payload.take().or_else(|| event_payload(state, event)));
+        self.node_updates.sort_unstable();
+        self.node_updates.dedup();
+        Applied { response, changes: self.changes, events: self.events, node_updates: self.node_updates }
     }
 
     /// Recomputes the statuses of touched jobs, and drops unreferenced records.
     fn update_touched_jobs(&mut self) {
-        while let Some((key, touched)) = self.touched.pop_first() {
-            let changed = self.update_status(&key);
-            if changed && !touched.job {
+        while let Some((key, touched)) = self.touched_jobs.pop_first() {
+            let status_changed = self.update_status(&key);
+            if status_changed && !touched.job {
                 // A new version already has an event, which will show the job's final status.
-                let kind = self.kind.unwrap_or(EventKind::EvaluationUpdated);
-                self.event(kind, Subject::Job(key.clone()));
+                let kind = self.event_kind.unwrap_or(EventKind::EvaluationUpdated);
+                self.emit_event(kind, Subject::Job(key.clone()));
             }
-            if changed || touched.job {
-                self.table(Table::Jobs);
-                self.change(WatchKey::Job(key.clone()));
+            if status_changed || touched.job {
+                self.mark_table_changed(Table::Jobs);
+                self.mark_key_changed(WatchKey::Job(key.clone()));
             }
             if touched.summary {
-                self.table(Table::Summaries);
-                self.change(WatchKey::Summary(key.clone()));
+                self.mark_table_changed(Table::Summaries);
+                self.mark_key_changed(WatchKey::Summary(key.clone()));
             }
             if touched.allocations {
-                self.table(Table::Allocations);
-                self.change(WatchKey::JobAllocations(key.clone()));
+                self.mark_table_changed(Table::Allocations);
+                self.mark_key_changed(WatchKey::JobAllocations(key.clone()));
             }
             if touched.evaluations {
-                self.table(Table::Evaluations);
-                self.change(WatchKey::JobEvaluations(key.clone()));
+                self.mark_table_changed(Table::Evaluations);
+                self.mark_key_changed(WatchKey::JobEvaluations(key.clone()));
             }
             if touched.deployments {
-                self.table(Table::Deployments);
-                self.change(WatchKey::JobDeployments(key.clone()));
+                self.mark_table_changed(Table::Deployments);
+                self.mark_key_changed(WatchKey::JobDeployments(key.clone()));
             }
             self.wake_dependents(&key, touched);
             if self.state.jobs.get(&key).is_some_and(|record| record.is_empty()) {
@@ -257,47 +259,47 @@ impl<'a> Applier<'a> {
     /// Reserves capacity for the changes and events of this many allocations.
     pub(crate) fn reserve(&mut self, allocations: usize) {
         self.events.reserve(allocations);
-        self.assigned.reserve(allocations);
+        self.node_updates.reserve(allocations);
         self.changes.reserve(2 * allocations);
     }
     pub(crate) fn ok(&self) -> Response {
         Response::Ok { index: self.index }
     }
-    pub(crate) fn table(&mut self, table: Table) {
-        self.tables[table as usize] = true;
+    pub(crate) fn mark_table_changed(&mut self, table: Table) {
+        self.changed_tables[table as usize] = true;
     }
-    pub(crate) fn change(&mut self, key: WatchKey) {
+    pub(crate) fn mark_key_changed(&mut self, key: WatchKey) {
         self.changes.push(key);
     }
-    pub(crate) fn event(&mut self, kind: EventKind, subject: Subject) {
-        let kind = self.kind.unwrap_or(kind);
+    pub(crate) fn emit_event(&mut self, kind: EventKind, subject: Subject) {
+        let kind = self.event_kind.unwrap_or(kind);
         let payload = match &subject {
             Subject::Deployment(id) if !self.deployments_with_event.insert(*id) => return,
-            Subject::Allocation(id) => self.latest.take_if(|latest| latest.id == *id).map(Payload::Allocation),
+            Subject::Allocation(id) => self.last_written.take_if(|latest| latest.id == *id).map(Payload::Allocation),
             _ => None,
         };
         self.events.push(Event { kind, subject, payload });
     }
     /// Records that a node must be sent an allocation.
-    pub(crate) fn assign(&mut self, node: NodeId, id: AllocationId) {
-        self.assigned.push((node, id));
+    pub(crate) fn notify_node(&mut self, node: NodeId, id: AllocationId) {
+        self.node_updates.push((node, id));
     }
     /// Records an event with an explicit payload, for an object that is no longer stored.
-    pub(crate) fn event_with(&mut self, kind: EventKind, subject: Subject, payload: Payload) {
+    pub(crate) fn emit_event_with_payload(&mut self, kind: EventKind, subject: Subject, payload: Payload) {
         self.events.push(Event { kind, subject, payload: Some(payload) });
     }
     /// Remembers the allocation that was just written, for its event.
     pub(crate) fn record_written(&mut self, allocation: &Arc<Allocation>) {
-        self.latest = Some(Arc::clone(allocation));
+        self.last_written = Some(Arc::clone(allocation));
     }
     /// Marks a job as touched.
-    pub(crate) fn touch(&mut self, key: &JobKey) -> &mut Touched {
-        self.touched.entry(key.clone()).or_default()
+    pub(crate) fn touch_job(&mut self, key: &JobKey) -> &mut JobChanges {
+        self.touched_jobs.entry(key.clone()).or_default()
     }
 }
 
 /// The object of an event in its state after the command.
-fn payload(state: &State, event: &Event) -> Option<Payload> {
+fn event_payload(state: &State, event: &Event) -> Option<Payload> {
     Some(match &event.subject {
         Subject::Job(key) => Payload::Job(state.job(&key.namespace, &key.id)?.clone()),
         Subject::DeletedJob(job) => Payload::Job(job.clone()),

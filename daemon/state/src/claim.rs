@@ -74,8 +74,13 @@ impl StoredCsiVolume {
 
     /// Resolves the modes of a request. Empty ones default to the first matching capability. The error lists the
     /// volume's capabilities.
-    pub fn modes(&self, access: &str, attachment: &str, read_only: bool) -> Result<CSIVolumeCapability, String> {
-        let offered = &self.volume.requested_capabilities;
+    pub fn resolve_modes(
+        &self,
+        access: &str,
+        attachment: &str,
+        read_only: bool,
+    ) -> Result<CSIVolumeCapability, String> {
+        let capabilities = &self.volume.requested_capabilities;
         // Any volume can be read, so a reader may name a mode for reading that the volume does not list.
         let any_access = access.is_empty() || read_only && is_reader_only(access);
         let fits = |capability: &&CSIVolumeCapability| {
@@ -83,9 +88,9 @@ impl StoredCsiVolume {
                 && (attachment.is_empty() || capability.attachment_mode == attachment)
                 && (read_only || !is_reader_only(&capability.access_mode))
         };
-        let Some(mut found) = offered.iter().find(fits).cloned() else {
-            let offered: Vec<_> =
-                offered.iter().map(|found| format!("{} {}", found.access_mode, found.attachment_mode)).collect();
+        let Some(mut found) = capabilities.iter().find(fits).cloned() else {
+            let capabilities: Vec<_> =
+                capabilities.iter().map(|found| format!("{} {}", found.access_mode, found.attachment_mode)).collect();
             let purpose = if read_only { "reading" } else { "writing" };
             let requested =
                 [access, attachment].into_iter().filter(|mode| !mode.is_empty()).collect::<Vec<_>>().join(" ");
@@ -93,7 +98,7 @@ impl StoredCsiVolume {
             let id = &self.volume.id;
             return Err(format!(
                 "CSI volume {id} has no capability for {purpose}{requested} (it has {})",
-                offered.join(", ")
+                capabilities.join(", ")
             ));
         };
         if !access.is_empty() {
@@ -123,28 +128,30 @@ fn is_compatible(existing: &StoredClaim, access: &str, read_only: bool) -> bool 
 
 impl State {
     /// Whether a claim's allocation is client-terminal (including lost) or was garbage collected.
-    pub fn claim_has_ended(&self, claim: &StoredClaim) -> bool {
+    pub fn is_claim_terminal(&self, claim: &StoredClaim) -> bool {
         self.allocation(claim.alloc_id).is_none_or(|allocation| allocation.client_status.is_terminal())
     }
 
     /// The next step in the release of a claim.
-    pub fn next_release(&self, volume: &StoredCsiVolume, claim: &StoredClaim, now: Time) -> ReleaseAction {
+    pub fn next_release_action(&self, volume: &StoredCsiVolume, claim: &StoredClaim, now: Time) -> ReleaseAction {
         // A detach removes the volume from the whole node, so only the node's last claim triggers it.
-        let others =
+        let other_claims =
             || volume.claims.iter().filter(|other| other.node_id == claim.node_id && other.alloc_id != claim.alloc_id);
         match claim.state {
-            ClaimPhase::NodeDetached if claim.controller_publish && others().next().is_none() => {
+            ClaimPhase::NodeDetached if claim.controller_publish && other_claims().next().is_none() => {
                 ReleaseAction::DetachController
             }
             ClaimPhase::NodeDetached => ReleaseAction::Commit(ReleaseStep::Free),
-            _ if !self.claim_has_ended(claim) => ReleaseAction::Keep,
+            _ if !self.is_claim_terminal(claim) => ReleaseAction::Keep,
             ClaimPhase::Taken => ReleaseAction::Commit(ReleaseStep::Begin),
             ClaimPhase::Unpublishing => match self.node(claim.node_id) {
                 Some(node) if node.status == NodeStatus::Ready => ReleaseAction::UnpublishNode,
                 node => {
-                    let changed = Time(node.map_or(0, |node| node.status_updated_at.saturating_mul(1_000_000_000)));
-                    let can_detach = claim.controller_publish && others().all(|other| self.claim_has_ended(other));
-                    fence(volume, claim, can_detach, Time(claim.release_time.0.max(changed.0)), now)
+                    let status_changed_at =
+                        Time(node.map_or(0, |node| node.status_updated_at.saturating_mul(1_000_000_000)));
+                    let can_detach =
+                        claim.controller_publish && other_claims().all(|other| self.is_claim_terminal(other));
+                    fencing_action(volume, claim, can_detach, Time(claim.release_time.0.max(status_changed_at.0)), now)
                 }
             },
         }
@@ -153,28 +160,34 @@ impl State {
 
 /// The action for a claim whose node has been unreachable since `since`. The node may only be partitioned, and its
 /// tasks may still write.
-fn fence(volume: &StoredCsiVolume, claim: &StoredClaim, can_detach: bool, since: Time, now: Time) -> ReleaseAction {
+fn fencing_action(
+    volume: &StoredCsiVolume,
+    claim: &StoredClaim,
+    can_detach: bool,
+    since: Time,
+    now: Time,
+) -> ReleaseAction {
     let mut modes = volume.volume.requested_capabilities.iter().map(|capability| capability.access_mode.as_str());
-    let is_harmless = claim.read_only || modes.all(|mode| mode == MULTI_WRITER || is_reader_only(mode));
+    let is_safe_to_share = claim.read_only || modes.all(|mode| mode == MULTI_WRITER || is_reader_only(mode));
     let free = ReleaseAction::Commit(ReleaseStep::Free);
-    let forced = Some(volume.volume.force_detach_after).filter(|after| after.as_nanos() > 0);
-    let fenced = match (can_detach, is_harmless) {
+    let force_after = Some(volume.volume.force_detach_after).filter(|after| after.as_nanos() > 0);
+    let fencing = match (can_detach, is_safe_to_share) {
         (true, _) => Some((FENCE_GRACE, ReleaseAction::DetachController)),
         (false, true) => Some((FENCE_GRACE, free)),
         (false, false) => None,
     };
-    let (after, action) = match (forced, fenced) {
+    let (after, action) = match (force_after, fencing) {
         // A volume that opted in is detached first where possible, and freed regardless once that has failed.
         (Some(after), _) if can_detach && claim.error.is_empty() => {
             (Duration(after.as_nanos().min(FENCE_GRACE.as_nanos())), ReleaseAction::DetachController)
         }
-        (Some(after), Some(fenced)) if now.since(since).as_nanos() < after.as_nanos() => {
-            if fenced.0.as_nanos() < after.as_nanos() { fenced } else { (after, free) }
+        (Some(after), Some(fencing)) if now.since(since).as_nanos() < after.as_nanos() => {
+            if fencing.0.as_nanos() < after.as_nanos() { fencing } else { (after, free) }
         }
         (Some(after), _) => (after, free),
-        (None, Some(fenced)) => fenced,
+        (None, Some(fencing)) => fencing,
         (None, None) => return ReleaseAction::WaitForOperator,
     };
-    let due = since.plus(after);
-    if now.0 >= due.0 { action } else { ReleaseAction::WaitUntil(due) }
+    let deadline = since.plus(after);
+    if now.0 >= deadline.0 { action } else { ReleaseAction::WaitUntil(deadline) }
 }

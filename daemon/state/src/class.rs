@@ -4,51 +4,51 @@ use nomadd_model::Node;
 
 /// `v1:` followed by a hash of the node's non-unique attributes that constraints can refer to.
 pub fn computed_class(node: &Node) -> String {
-    let mut hash = Hash::default();
-    hash.text(&node.datacenter);
-    hash.text(&node.node_class);
-    hash.text(&node.node_pool);
+    let mut hash = Fnv128::default();
+    hash.write_str(&node.datacenter);
+    hash.write_str(&node.node_class);
+    hash.write_str(&node.node_pool);
     for map in [&node.attributes, &node.meta] {
         let shared = map.iter().filter(|(key, _)| !key.starts_with("unique."));
         for (key, value) in shared {
-            hash.text(key);
-            hash.text(value);
+            hash.write_str(key);
+            hash.write_str(value);
         }
-        hash.separator();
+        hash.write_separator();
     }
     for group in &node.node_resources.devices {
-        hash.text(&group.vendor);
-        hash.text(&group.kind);
-        hash.text(&group.name);
+        hash.write_str(&group.vendor);
+        hash.write_str(&group.kind);
+        hash.write_str(&group.name);
         for (key, value) in group.attributes.iter().filter(|(key, _)| !key.starts_with("unique.")) {
-            hash.text(key);
-            hash.text(&format!("{value:?}"));
+            hash.write_str(key);
+            hash.write_str(&format!("{value:?}"));
         }
-        hash.separator();
+        hash.write_separator();
     }
     format!("v1:{:016x}{:016x}", hash.0 as u64, (hash.0 >> 64) as u64)
 }
 
 /// 128-bit FNV-1a, which is stable across releases. A collision only causes a wasted scheduling attempt.
-struct Hash(u128);
+struct Fnv128(u128);
 
-impl Default for Hash {
+impl Default for Fnv128 {
     fn default() -> Self {
         Self(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d)
     }
 }
 
-impl Hash {
-    fn byte(&mut self, byte: u8) {
+impl Fnv128 {
+    fn write_byte(&mut self, byte: u8) {
         self.0 = (self.0 ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
     }
-    fn text(&mut self, text: &str) {
-        text.bytes().for_each(|byte| self.byte(byte));
-        self.separator();
+    fn write_str(&mut self, text: &str) {
+        text.bytes().for_each(|byte| self.write_byte(byte));
+        self.write_separator();
     }
     /// Terminates a field, so that "ab","c" differs from "a","bc".
-    fn separator(&mut self) {
-        self.byte(0xff);
+    fn write_separator(&mut self) {
+        self.write_byte(0xff);
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_differ_in_class_by_what_constraints_can_see() {
+    fn class_depends_only_on_non_unique_attributes() {
         let node = |key: &str, value: &str| {
             let mut node = Node { datacenter: "dc1".into(), ..Node::default() };
             node.attributes.insert(key.into(), value.into());

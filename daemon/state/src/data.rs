@@ -18,7 +18,7 @@ const GRANT_TABLES: [Table; 3] = [Table::AclTokens, Table::AclRoles, Table::AclP
 
 impl WatchKey {
     /// The keys of which at least one changes whenever the value of a data key does.
-    pub fn of_data(key: &DataKey) -> Vec<Self> {
+    pub fn for_data_key(key: &DataKey) -> Vec<Self> {
         match key {
             DataKey::ConsulService { name } => vec![Self::Service(ServiceKey::consul(name))],
             DataKey::NomadService { namespace, name } => vec![Self::Service(ServiceKey::nomad(namespace, name))],
@@ -62,11 +62,11 @@ impl State {
                 .map_or(self.table_index(Table::Allocations), |allocation| allocation.modify_index)
                 .max(self.table_index(Table::AclPolicies)),
         };
-        index.max(self.oldest_table_index()).max(1)
+        index.max(self.min_table_index()).max(1)
     }
 
     /// The value of a data key, or `None` for variables, KV and grants, for which the server needs its keyring.
-    pub fn data(&self, key: &DataKey) -> Option<DataValue> {
+    pub fn data_value(&self, key: &DataKey) -> Option<DataValue> {
         let is_consul = |instance: &ServiceInstance| instance.provider == Provider::Consul;
         let all_nodes = || self.nodes().map(|node| catalog_node(node)).collect();
         let mut value = DataValue { index: self.data_index(key), ..DataValue::default() };
@@ -84,8 +84,8 @@ impl State {
             }
             DataKey::Nodes => value.nodes = all_nodes(),
             DataKey::Node { name } => {
-                if let Some(node) = self.node_named(name) {
-                    value.instances = self.services_of_node(node.id).filter(is_consul).map(Arc::new).collect();
+                if let Some(node) = self.find_node_by_id_or_name(name) {
+                    value.instances = self.services_by_node(node.id).filter(is_consul).map(Arc::new).collect();
                     value.nodes = vec![catalog_node(node)];
                 }
             }
@@ -103,8 +103,8 @@ impl State {
     pub fn service_stubs(&self, provider: Provider, namespace: &str) -> Vec<ServiceRegistrationStub> {
         let keys = self.service_keys().filter(|key| key.provider == provider && key.namespace == *namespace);
         keys.map(|key| {
-            let tags: BTreeSet<&Text> = self.services.named(key).flat_map(|row| &row.common().tags).collect();
-            let name = self.services.named(key).next().map_or(&key.name, |row| &row.common().name);
+            let tags: BTreeSet<&Text> = self.services.rows_by_service(key).flat_map(|row| &row.common().tags).collect();
+            let name = self.services.rows_by_service(key).next().map_or(&key.name, |row| &row.common().name);
             ServiceRegistrationStub {
                 service_name: name.to_string(),
                 tags: tags.into_iter().map(ToString::to_string).collect(),
@@ -120,7 +120,7 @@ impl State {
     }
 
     /// A reinstalled host has the same name as its dead predecessor, so a live node is preferred.
-    fn node_named(&self, name: &str) -> Option<&Arc<Node>> {
+    fn find_node_by_id_or_name(&self, name: &str) -> Option<&Arc<Node>> {
         name.parse().ok().and_then(|id| self.node(id)).or_else(|| {
             let named = self.nodes().filter(|node| node.name.eq_ignore_ascii_case(name));
             named.max_by_key(|node| (is_alive(node), node.create_index))

@@ -27,12 +27,12 @@ pub struct Gates {
 impl Gates {
     /// Whether a group may be placed (`Met`), has to wait, or will never run. Only groups of batch jobs fail: a service waits until
     /// its dependency is run again.
-    pub fn of(&self, group: &str) -> DependencyState {
+    pub fn state_for_group(&self, group: &str) -> DependencyState {
         self.closed.get(group).copied().unwrap_or(DependencyState::Met)
     }
 
     fn close(&mut self, group: &Text, state: DependencyState) {
-        if state != DependencyState::Met && self.of(group) != DependencyState::Failed {
+        if state != DependencyState::Met && self.state_for_group(group) != DependencyState::Failed {
             self.closed.insert(group.clone(), state);
         }
     }
@@ -67,7 +67,7 @@ impl<'a> Evaluator<'a> {
         if !has_dependencies(job) {
             return gates;
         }
-        let group_progress = Progress::of_groups(self.state, job);
+        let group_progress = Progress::by_group(self.state, job);
         let job_dependencies = job.depends_on.iter().map(|dependency| (Text::default(), dependency));
         let group_dependencies = job
             .task_groups
@@ -104,7 +104,7 @@ impl<'a> Evaluator<'a> {
             return Verdict::waiting("the job is periodic or parameterized and has no allocations of its own");
         }
         let groups = self.progress.entry((namespace.clone(), job.id.clone()));
-        let total = groups.or_insert_with(|| Progress::of_groups(state, job)).values().copied().sum::<Progress>();
+        let total = groups.or_insert_with(|| Progress::by_group(state, job)).values().copied().sum::<Progress>();
         let verdict = total.verdict(dependency.condition);
         if verdict.state == DependencyState::Waiting && !state.failed_groups(namespace, &job.id).is_empty() {
             return Verdict::skipped();
@@ -121,8 +121,11 @@ fn propagate_failures(gates: &mut Gates, group_progress: &BTreeMap<Text, Progres
             waiters.entry(status.name.clone()).or_default().push(position);
         }
     }
-    let mut failed: Vec<Text> =
-        group_progress.keys().filter(|group| gates.of(group) == DependencyState::Failed).cloned().collect();
+    let mut failed: Vec<Text> = group_progress
+        .keys()
+        .filter(|group| gates.state_for_group(group) == DependencyState::Failed)
+        .cloned()
+        .collect();
     while let Some(group) = failed.pop() {
         if group_progress.get(&group).is_some_and(Progress::is_placed) {
             continue;

@@ -186,10 +186,10 @@ impl Event {
     }
     /// The additional filter keys that Nomad defines for the object, if any.
     pub fn filter_keys(&self) -> Option<Vec<String>> {
-        let text = |id: DeploymentId| if id.is_none() { String::new() } else { id.to_string() };
+        let id_or_empty = |id: DeploymentId| if id.is_none() { String::new() } else { id.to_string() };
         match self.payload.as_ref()? {
-            Payload::Allocation(found) => Some(vec![found.job_id.to_string(), text(found.deployment_id)]),
-            Payload::Evaluation(found) => Some(vec![found.job_id.to_string(), text(found.deployment_id)]),
+            Payload::Allocation(found) => Some(vec![found.job_id.to_string(), id_or_empty(found.deployment_id)]),
+            Payload::Evaluation(found) => Some(vec![found.job_id.to_string(), id_or_empty(found.deployment_id)]),
             Payload::Deployment(found) => Some(vec![found.job_id.to_string()]),
             Payload::Service(found) => Some(vec![found.job_id.to_string(), found.name.to_string()]),
             Payload::CsiVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),

@@ -1,6 +1,6 @@
 //! The key of a job: its namespace and ID.
 //!
-//! `Pair` allows lookups by borrowed strings, without allocating.
+//! `JobKeyRef` allows lookups by borrowed strings, without allocating.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -32,15 +32,15 @@ impl fmt::Display for JobKey {
 
 /// A borrowed key.
 #[derive(Clone, Copy)]
-pub(crate) struct Pair<'a>(pub &'a str, pub &'a str);
+pub(crate) struct JobKeyRef<'a>(pub &'a str, pub &'a str);
 
-impl Equivalent<JobKey> for Pair<'_> {
+impl Equivalent<JobKey> for JobKeyRef<'_> {
     fn equivalent(&self, key: &JobKey) -> bool {
         self.compare(key) == Ordering::Equal
     }
 }
 
-impl Comparable<JobKey> for Pair<'_> {
+impl Comparable<JobKey> for JobKeyRef<'_> {
     fn compare(&self, key: &JobKey) -> Ordering {
         self.0.cmp(key.namespace.as_str()).then_with(|| self.1.cmp(key.id.as_str()))
     }

@@ -12,8 +12,8 @@ pub fn is_terminal(allocation: &Allocation) -> bool {
 pub fn has_successor(allocation: &Allocation) -> bool {
     let has_reconnected =
         last_recorded_status(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
-    let was_kept = has_reconnected && allocation.desired_status == DesiredStatus::Run;
-    allocation.next_allocation.is_some() && !was_kept
+    let was_resumed = has_reconnected && allocation.desired_status == DesiredStatus::Run;
+    allocation.next_allocation.is_some() && !was_resumed
 }
 
 /// The last change of the client status that servers recorded.
@@ -23,13 +23,13 @@ pub fn last_recorded_status(allocation: &Allocation) -> Option<&AllocState> {
 
 /// Whether a batch allocation has completed its work. Clients also report `complete` for an allocation whose tasks they
 /// killed, and for one that was stopped before it started and therefore has no task states.
-pub fn is_done(allocation: &Allocation) -> bool {
+pub fn has_completed(allocation: &Allocation) -> bool {
     let tasks = &allocation.task_states;
-    let was_cut_short = match allocation.desired_status {
+    let was_stopped_early = match allocation.desired_status {
         DesiredStatus::Run => was_killed_by_client(tasks.values()),
         DesiredStatus::Stop | DesiredStatus::Evict => tasks.is_empty() || tasks.values().any(was_interrupted),
     };
-    allocation.client_status == ClientStatus::Complete && !was_cut_short
+    allocation.client_status == ClientStatus::Complete && !was_stopped_early
 }
 
 /// Whether a client killed tasks that should be running, because no server was reachable for too long or the servers
@@ -50,9 +50,9 @@ fn was_interrupted(task: &TaskState) -> bool {
 /// Whether a task was killed, other than because its leader or the main tasks had exited.
 fn was_killed(task: &TaskState) -> bool {
     let killed = task.events.last().is_some_and(|event| event.kind == TaskEventKind::Killed);
-    let with_leader =
+    let follows_leader_exit =
         task.events.iter().any(|event| matches!(event.kind, TaskEventKind::LeaderDead | TaskEventKind::MainDead));
-    killed && !with_leader
+    killed && !follows_leader_exit
 }
 
 #[cfg(test)]
@@ -62,10 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_whose_task_was_killed_is_done_only_by_its_own_rules() {
+    fn killed_batch_task_counts_as_complete_only_if_the_job_caused_the_kill() {
         let event = |kind| TaskEvent::new(kind, Time(1));
-        let killing = |reason: &str| event(TaskEventKind::Killing).with(detail::KILL_REASON, reason);
-        for (before, done) in [
+        let killing = |reason: &str| event(TaskEventKind::Killing).with_detail(detail::KILL_REASON, reason);
+        for (before, expected) in [
             (vec![killing("")], false),
             (vec![killing("the host shuts down"), killing("")], false),
             (vec![killing("allocation exceeded max_run_duration")], true),
@@ -74,7 +74,7 @@ mod tests {
             let events = before.into_iter().chain([event(TaskEventKind::Killed)]).collect();
             let task_states = [("t".into(), TaskState { events, ..TaskState::default() })].into();
             let allocation = Allocation { client_status: ClientStatus::Complete, task_states, ..Allocation::default() };
-            assert_eq!(is_done(&allocation), done, "{:?}", allocation.task_states);
+            assert_eq!(has_completed(&allocation), expected, "{:?}", allocation.task_states);
         }
     }
 }

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_ports_and_ranges_are_read_and_nonsense_is_left_out() {
+    fn parses_ports_and_ranges_and_skips_invalid_entries() {
         let ports = PortRanges::parse("8000-8100, 22,x,9-1,70000,80");
         for (port, expected) in
             [(22, true), (80, true), (81, false), (8000, true), (8100, true), (8101, false), (5, false)]

@@ -16,7 +16,7 @@ pub struct Applied {
     /// The events for the event stream, in order.
     pub events: Vec<Event>,
     /// The allocations that servers changed or removed, with the nodes to notify. Client updates are not included.
-    pub assigned: Vec<(NodeId, AllocationId)>,
+    pub node_updates: Vec<(NodeId, AllocationId)>,
 }
 
 /// The response to a command.
@@ -98,18 +98,21 @@ pub enum Refused {
     #[error("Enforcing job modify index 0: job already exists")]
     JobExists,
     /// The job's modify index is not the expected one.
-    #[error("Enforcing job modify index {wanted}: job exists with conflicting job modify index: {found}")]
+    #[error("Enforcing job modify index {expected}: job exists with conflicting job modify index: {found}")]
     JobModified {
         /// The expected index.
-        wanted: u64,
+        #[serde(rename = "wanted")]
+        expected: u64,
         /// The actual index.
         found: u64,
     },
     /// The caller expected the job to exist.
-    #[error("Enforcing job modify index {wanted}: job does not exist")]
-    JobAbsent {
+    #[error("Enforcing job modify index {expected}: job does not exist")]
+    #[serde(rename = "JobAbsent")]
+    JobMissing {
         /// The expected index.
-        wanted: u64,
+        #[serde(rename = "wanted")]
+        expected: u64,
     },
     /// The object does not exist.
     #[error("{kind} {id:?} not found")]
@@ -129,7 +132,8 @@ pub enum Refused {
     },
     /// Another version has that tag.
     #[error("version tag {name:?} already exists on a different version of job {job:?}")]
-    TagTaken {
+    #[serde(rename = "TagTaken")]
+    TagExists {
         /// The job.
         job: Text,
         /// The tag.
@@ -137,14 +141,17 @@ pub enum Refused {
     },
     /// The node presented a different secret ID.
     #[error("node secret ID does not match")]
-    NodeSecret,
+    #[serde(rename = "NodeSecret")]
+    NodeSecretMismatch,
     /// A check-and-set failed because the setting has changed.
-    #[error("the {kind} has changed: it is at index {found}, not {wanted}")]
-    Changed {
+    #[error("the {kind} has changed: it is at index {found}, not {expected}")]
+    #[serde(rename = "Changed")]
+    IndexMismatch {
         /// The setting.
         kind: Text,
         /// The expected index.
-        wanted: u64,
+        #[serde(rename = "wanted")]
+        expected: u64,
         /// The actual index.
         found: u64,
     },
@@ -160,11 +167,13 @@ pub enum Refused {
     },
     /// The object's current state does not allow the operation.
     #[error("{0}")]
-    State(Text),
+    #[serde(rename = "State")]
+    InvalidState(Text),
     /// A variable's index differs from the expected one, or another holder has its lock.
     #[error("{0}")]
     Conflict(Text),
     /// A volume cannot be claimed now, and the same claim may succeed later.
     #[error("{0}")]
-    Wait(Text),
+    #[serde(rename = "Wait")]
+    RetryLater(Text),
 }

@@ -10,7 +10,7 @@ api_struct! {
         pub meta: RootKeyMeta = "Meta",
         /// The public key, in its algorithm's encoding.
         pub public_key: Bytes = "PublicKey",
-        pub wrappings: Vec<Wrapping> = "Wrappings",
+        pub wrapped_keys: Vec<WrappedRootKey> = "Wrappings",
         /// The key that verifies workload identities; empty in keys of release 0.1.
         pub rsa_public_key: Bytes = "RSAPublicKey" [omit],
         /// The key that signs workload identities, encrypted with this root key.
@@ -21,21 +21,21 @@ api_struct! {
 /// A private key encrypted for one server, which only that server's keystore can decrypt. Its `Debug` omits the
 /// ciphertext.
 #[derive(Clone, Default, PartialEq)]
-pub struct Wrapping(WrappingParts);
+pub struct WrappedRootKey(WrappedRootKeyFields);
 
 api_struct! {
     /// The serialized fields of a wrapped key.
-    pub struct WrappingParts {
+    pub struct WrappedRootKeyFields {
         pub server_id: Text = "ServerID",
         pub nonce: Bytes = "Nonce",
         pub ciphertext: Bytes = "Ciphertext",
     }
 }
 
-impl Wrapping {
+impl WrappedRootKey {
     /// Creates a key that is wrapped for one server.
     pub fn new(server_id: Text, nonce: Vec<u8>, ciphertext: Vec<u8>) -> Self {
-        Self(WrappingParts { server_id, nonce: Bytes(nonce), ciphertext: Bytes(ciphertext) })
+        Self(WrappedRootKeyFields { server_id, nonce: Bytes(nonce), ciphertext: Bytes(ciphertext) })
     }
     /// The server that can decrypt it.
     pub const fn server_id(&self) -> &Text {
@@ -51,21 +51,21 @@ impl Wrapping {
     }
 }
 
-impl fmt::Debug for Wrapping {
+impl fmt::Debug for WrappedRootKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Wrapping").field("server_id", &self.0.server_id).finish_non_exhaustive()
     }
 }
 
-impl serde::Serialize for Wrapping {
+impl serde::Serialize for WrappedRootKey {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.serialize(serializer)
     }
 }
 
-impl<'de> serde::Deserialize<'de> for Wrapping {
+impl<'de> serde::Deserialize<'de> for WrappedRootKey {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        WrappingParts::deserialize(deserializer).map(Self)
+        WrappedRootKeyFields::deserialize(deserializer).map(Self)
     }
 }
 
@@ -74,9 +74,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrapped_key_prints_no_ciphertext() {
-        let key =
-            RootKey { wrappings: vec![Wrapping::new("s1".into(), vec![201; 12], vec![217; 32])], ..RootKey::default() };
+    fn debug_output_omits_the_ciphertext() {
+        let key = RootKey {
+            wrapped_keys: vec![WrappedRootKey::new("s1".into(), vec![201; 12], vec![217; 32])],
+            ..RootKey::default()
+        };
         let text = format!("{key:?}");
         assert!(text.contains("s1") && !text.contains("217") && !text.contains("201"), "{text}");
     }

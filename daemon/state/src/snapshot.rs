@@ -34,7 +34,7 @@ api_struct! {
         pub index: u64 = "Index",
         pub index_offset: u64 = "Ahead",
         pub table_indexes: BTreeMap<Text, u64> = "TableIndexes",
-        pub next_number: u64 = "NextNumber",
+        pub next_record_id: u64 = "NextNumber",
         pub scheduler_configuration: SchedulerConfiguration = "SchedulerConfiguration",
         pub cluster: Option<ClusterIdSet> = "Cluster",
         pub autopilot: Option<AutopilotConfiguration> = "Autopilot",
@@ -47,7 +47,7 @@ api_struct! {
     }
 
     /// The last frame, with the number of frames before it.
-    pub struct End {
+    pub struct Trailer {
         pub frames: u64 = "Frames",
     }
 
@@ -56,7 +56,7 @@ api_struct! {
         pub node: Arc<Node> = "Node",
         pub secret: SecretId = "Secret",
         pub generation: u64 = "Generation",
-        pub reported: u64 = "Reported",
+        pub update_sequence: u64 = "Reported",
     }
 
     /// The index of a service's last change. It follows the instances of the service.
@@ -68,7 +68,7 @@ api_struct! {
     /// A job record. Its counts are recomputed from the frames that follow.
     pub struct StoredJob {
         pub key: JobKey = "Key",
-        pub number: u64 = "Number",
+        pub record_id: u64 = "Number",
         pub purged: bool = "Purged",
         pub versions: Vec<Arc<Job>> = "Versions",
         pub pinned: Vec<Arc<Job>> = "Pinned",
@@ -92,7 +92,7 @@ api_struct! {
 }
 
 /// The marker in the header frame.
-pub(crate) const KIND: &str = "nomadd state";
+pub(crate) const HEADER_MARKER: &str = "nomadd state";
 
 #[cfg(test)]
 mod tests {
@@ -101,20 +101,21 @@ mod tests {
     use super::*;
     use crate::State;
     use crate::command::{Command, NodeRegister, RootKeyUpsert};
-    use crate::root_key::{RootKey, Wrapping};
+    use crate::root_key::{RootKey, WrappedRootKey};
 
-    fn bytes(state: &State) -> Vec<u8> {
+    fn encode(state: &State) -> Vec<u8> {
         let mut bytes = Vec::new();
         write(state, &mut bytes).unwrap();
         bytes
     }
 
-    fn small() -> State {
+    fn small_state() -> State {
         let mut state = State::new();
         let node = Arc::new(Node { id: nomadd_model::NodeId([7; 16]), name: "n".into(), ..Node::default() });
         let secret = SecretId([9; 16]);
         state.apply(5, Time(1), Command::NodeRegister(NodeRegister { node, secret, ..NodeRegister::default() }));
-        let mut key = RootKey { wrappings: vec![Wrapping::new("s1".into(), vec![1], vec![2])], ..RootKey::default() };
+        let mut key =
+            RootKey { wrapped_keys: vec![WrappedRootKey::new("s1".into(), vec![1], vec![2])], ..RootKey::default() };
         key.meta.key_id = nomadd_model::KeyId([3; 16]);
         state.apply(6, Time(2), Command::RootKeyUpsert(RootKeyUpsert { key }));
         state
@@ -122,14 +123,14 @@ mod tests {
 
     #[test]
     fn frames_round_trip() {
-        let state = small();
-        assert_eq!(read(bytes(&state).as_slice()).unwrap(), state);
-        assert_eq!(read(bytes(&State::new()).as_slice()).unwrap(), State::new());
+        let state = small_state();
+        assert_eq!(read(encode(&state).as_slice()).unwrap(), state);
+        assert_eq!(read(encode(&State::new()).as_slice()).unwrap(), State::new());
     }
 
     #[test]
     fn frames_decoded_in_parallel_are_applied_in_order() {
-        let mut state = small();
+        let mut state = small_state();
         for number in 0..40_u8 {
             let name: Text = format!("{number}").repeat(100_000).into();
             let node = Arc::new(Node { id: nomadd_model::NodeId([number; 16]), name, ..Node::default() });
@@ -139,7 +140,7 @@ mod tests {
                 Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }),
             );
         }
-        let mut bytes = bytes(&state);
+        let mut bytes = encode(&state);
         assert_eq!(read(bytes.as_slice()).unwrap(), state);
         let middle = bytes.len() / 2;
         assert!(matches!(read(&bytes[..middle]), Err(SnapshotError::Truncated { .. })));
@@ -148,30 +149,30 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_is_cut_anywhere_is_rejected() {
-        let bytes = bytes(&small());
+    fn rejects_truncation_at_any_offset() {
+        let bytes = encode(&small_state());
         for end in 0..bytes.len() {
             let error = read(&bytes[..end]).unwrap_err();
             assert!(matches!(error, SnapshotError::Truncated { .. }), "{end}: {error}");
         }
         let mut longer = bytes;
         longer.push(1);
-        assert!(matches!(read(longer.as_slice()), Err(SnapshotError::Trailing)));
+        assert!(matches!(read(longer.as_slice()), Err(SnapshotError::TrailingData)));
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_is_found() {
-        let good = bytes(&small());
-        for at in 0..good.len() {
-            let mut bad = good.clone();
-            bad[at] ^= 1 << (at % 8);
-            assert!(read(bad.as_slice()).is_err(), "{at}");
+    fn detects_a_flipped_bit_at_any_offset() {
+        let valid = encode(&small_state());
+        for offset in 0..valid.len() {
+            let mut corrupt = valid.clone();
+            corrupt[offset] ^= 1 << (offset % 8);
+            assert!(read(corrupt.as_slice()).is_err(), "{offset}");
         }
     }
 
     #[test]
-    fn other_formats_and_oversized_frames_are_named() {
-        let mut bytes = bytes(&small());
+    fn rejects_unknown_formats_and_oversized_frames() {
+        let mut bytes = encode(&small_state());
         bytes[0] = 9;
         assert!(matches!(read(bytes.as_slice()), Err(SnapshotError::UnknownVersion { found: 9, .. })));
         bytes[0] = 1;

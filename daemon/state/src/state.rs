@@ -16,7 +16,7 @@ use crate::command::{ClusterIdSet, CommandSet};
 use crate::key::JobKey;
 use crate::root_key::RootKey;
 use crate::table::acl::AclTables;
-use crate::table::children::{TokenKey, token_key};
+use crate::table::children::{DispatchTokenKey, dispatch_token_key};
 use crate::table::csi::StoredCsiVolume;
 use crate::table::host_volumes::{StickyKey, StoredHostVolume};
 use crate::table::jobs::JobRecord;
@@ -34,10 +34,10 @@ pub struct State {
     pub(crate) index_offset: u64,
     pub(crate) table_indexes: [u64; Table::ALL.len()],
     /// The ID that the next job record gets. Secondary indexes refer to jobs by record ID.
-    pub(crate) next_number: u64,
+    pub(crate) next_record_id: u64,
     pub(crate) jobs: OrdMap<JobKey, Arc<JobRecord>>,
     pub(crate) children: OrdSet<(JobKey, JobKey)>,
-    pub(crate) dispatch_tokens: OrdSet<TokenKey>,
+    pub(crate) dispatch_tokens: OrdSet<DispatchTokenKey>,
     /// A job, and an unfinished job that depends on it.
     pub(crate) dependents: OrdSet<(JobKey, JobKey)>,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRecord>>,
@@ -88,7 +88,7 @@ impl State {
             index: 0,
             index_offset: 0,
             table_indexes: [0; Table::ALL.len()],
-            next_number: 1,
+            next_record_id: 1,
             jobs: OrdMap::new(),
             children: OrdSet::new(),
             dispatch_tokens: OrdSet::new(),
@@ -125,14 +125,14 @@ impl State {
             acl: AclTables::default(),
             kv: OrdMap::new(),
         };
-        state.add_built_in();
+        state.add_defaults();
         state
     }
 
     /// Adds a job's current version to the indexes that are derived from it.
     pub(crate) fn index_job(&mut self, job: &Job) {
         self.dependents.extend(crate::dependency::edges(job));
-        self.dispatch_tokens.extend(token_key(job));
+        self.dispatch_tokens.extend(dispatch_token_key(job));
     }
 
     /// The index of the last applied entry.
@@ -141,30 +141,30 @@ impl State {
     }
 
     /// Converts a Raft log index to the state index that the API shows.
-    pub const fn index_of(&self, entry: u64) -> u64 {
-        entry + self.index_offset
+    pub const fn to_state_index(&self, log_index: u64) -> u64 {
+        log_index + self.index_offset
     }
 
     /// The index of the last change of a table.
     pub fn table_index(&self, table: Table) -> u64 {
-        let (index, oldest) = (self.table_indexes[table as usize], self.oldest_table_index());
+        let (index, oldest) = (self.table_indexes[table as usize], self.min_table_index());
         index.max(oldest)
     }
 
     /// A lower bound for all table indexes: the index of the last restore. It matters for tables that are written only
     /// once.
-    pub fn oldest_table_index(&self) -> u64 {
-        self.table_indexes.into_iter().take(Table::FIRST_SET).min().unwrap_or(0)
+    pub fn min_table_index(&self) -> u64 {
+        self.table_indexes.into_iter().take(Table::FIRST_SET_COUNT).min().unwrap_or(0)
     }
 
     /// Replaces another state at a log entry. Indexes continue above those of both states, so every watcher of the old
     /// state sees the restored one as a change.
-    pub fn restore_at(&mut self, entry: u64, before: &Self) {
-        self.index = before.index_of(entry).max(self.index + 1);
-        self.index_offset = self.index - entry;
-        // Tables of later command sets are covered by `oldest_table_index`, so that a snapshot of the first set never
+    pub fn restore_at(&mut self, log_index: u64, replaced: &Self) {
+        self.index = replaced.to_state_index(log_index).max(self.index + 1);
+        self.index_offset = self.index - log_index;
+        // Tables of later command sets are covered by `min_table_index`, so that a snapshot of the first set never
         // lists them.
-        self.table_indexes[..Table::FIRST_SET].fill(self.index);
+        self.table_indexes[..Table::FIRST_SET_COUNT].fill(self.index);
     }
 }
 

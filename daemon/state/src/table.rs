@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filling_takes_each_once() {
+    fn dense_insert_order_yields_each_item_once() {
         assert_eq!(dense_insert_order(&[1, 2, 3, 4, 5]).copied().collect::<Vec<_>>(), [1, 3, 5, 2, 4]);
         assert_eq!(dense_insert_order::<u8>(&[]).count(), 0);
     }
@@ -80,8 +80,8 @@ mod tests {
         );
         assert_eq!(id_range("").unwrap(), ([0; 16], [0xff; 16]));
         assert_eq!(id_range("237fa0638"), id_range("237fa063-8"));
-        for none in ["xyz", "23-7f", "237fa063-8fdc-cf71-05e4-4b5026e640dc0"] {
-            assert_eq!(id_range(none), None, "{none}");
+        for invalid in ["xyz", "23-7f", "237fa063-8fdc-cf71-05e4-4b5026e640dc0"] {
+            assert_eq!(id_range(invalid), None, "{invalid}");
         }
     }
 }

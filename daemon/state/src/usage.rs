@@ -27,14 +27,14 @@ pub struct Footprint {
     /// Reserved cores, ascending.
     pub cores: Vec<u16>,
     /// Host ports.
-    pub ports: Vec<HeldPort>,
+    pub ports: Vec<UsedPort>,
     /// Device instances.
     pub devices: Vec<(DeviceKey, String)>,
 }
 
 /// A host port on an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldPort {
+pub struct UsedPort {
     /// The address of the host; ports of different addresses do not collide.
     pub address: Text,
     /// The port.
@@ -46,7 +46,7 @@ pub struct HeldPort {
 impl Footprint {
     /// Computes the footprint of allocated resources. Prestart, main and poststop tasks do not run at the same time, so
     /// only the largest phase counts. Sidecars always count.
-    pub fn of(resources: &AllocatedResources) -> Self {
+    pub fn from_resources(resources: &AllocatedResources) -> Self {
         // A negative amount would add capacity.
         let mut footprint = Self { disk_mb: resources.shared.disk_mb.max(0), ..Self::default() };
         let [mut sidecars, mut prestart, mut main, mut poststop] = [(0i64, 0i64, 0i64); 4];
@@ -82,8 +82,8 @@ impl Footprint {
     }
 
     /// Like `of`, but marks the group's `ignore_collision` ports as shared.
-    pub fn of_group(resources: &AllocatedResources, group: &TaskGroup) -> Self {
-        let mut footprint = Self::of(resources);
+    pub fn for_group(resources: &AllocatedResources, group: &TaskGroup) -> Self {
+        let mut footprint = Self::from_resources(resources);
         let shared = |value: u16| {
             let mut requested = group.networks.iter().flat_map(|network| &network.reserved_ports);
             requested.any(|port| port.ignore_collision && port.value == i64::from(value))
@@ -95,7 +95,7 @@ impl Footprint {
     }
 
     /// Whether two footprints hold the same resources.
-    pub fn same(a: &Self, b: &Self) -> bool {
+    pub fn same_resources(a: &Self, b: &Self) -> bool {
         let ports = |footprint: &Self| -> BTreeSet<(Text, u16)> {
             footprint.ports.iter().map(|port| (port.address.clone(), port.port)).collect()
         };
@@ -121,7 +121,7 @@ impl Footprint {
     }
     fn add_port(&mut self, address: &Text, value: i64) {
         if let Ok(port @ 1..) = u16::try_from(value) {
-            self.ports.push(HeldPort { address: address.clone(), port, shared: false });
+            self.ports.push(UsedPort { address: address.clone(), port, shared: false });
         }
     }
 }
@@ -142,14 +142,14 @@ pub struct Capacity {
     /// Ports that the node reserves on every address.
     pub reserved_ports: PortRanges,
     /// Ports that the node reserves on one address.
-    pub reserved_ports_of: BTreeMap<Text, PortRanges>,
+    pub reserved_ports_by_address: BTreeMap<Text, PortRanges>,
     /// Instances of each group of devices.
     pub devices: BTreeMap<DeviceKey, BTreeSet<String>>,
 }
 
 impl Capacity {
     /// Computes the capacity of a node.
-    pub fn of(node: &Node) -> Self {
+    pub fn from_node(node: &Node) -> Self {
         let (total, reserved) = (&node.node_resources, &node.reserved_resources);
         let subtract =
             |total: i64, reserved: u64| total.saturating_sub(i64::try_from(reserved).unwrap_or(i64::MAX)).max(0);
@@ -167,7 +167,7 @@ impl Capacity {
             cores,
             max_allocations: u64::try_from(node.node_max_allocs).unwrap_or_default(),
             reserved_ports: PortRanges::parse(&reserved.networks.reserved_host_ports),
-            reserved_ports_of: addresses
+            reserved_ports_by_address: addresses
                 .filter(|address| !address.reserved_ports.is_empty())
                 .map(|address| (Text::from(&address.address), PortRanges::parse(&address.reserved_ports)))
                 .collect(),
@@ -237,7 +237,7 @@ impl fmt::Display for FitError {
     }
 }
 
-fn count(counts: &[(u16, u32)], key: u16) -> u32 {
+fn use_count(counts: &[(u16, u32)], key: u16) -> u32 {
     counts
         .binary_search_by_key(&key, |entry| entry.0)
         .ok()
@@ -313,9 +313,9 @@ impl NodeUsage {
     }
 
     /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
-    pub fn fits(&self, capacity: &Capacity, extra: &Footprint) -> Result<(), FitError> {
+    pub fn check_fit(&self, capacity: &Capacity, extra: &Footprint) -> Result<(), FitError> {
         let has_duplicate = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
-        let free = |core: &u16| capacity.cores.binary_search(core).is_ok() && count(&self.cores, *core) == 0;
+        let free = |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.cores, *core) == 0;
         if !extra.cores.iter().all(free) || has_duplicate(&extra.cores) {
             return Err(FitError::Cores);
         }
@@ -340,9 +340,9 @@ impl NodeUsage {
             }
         }
         for (position, port) in extra.ports.iter().enumerate() {
-            let is_duplicate = |earlier: &HeldPort| earlier.port == port.port && earlier.address == port.address;
+            let is_duplicate = |earlier: &UsedPort| earlier.port == port.port && earlier.address == port.address;
             let taken =
-                self.port_holders(&port.address, port.port) > 0 || extra.ports[..position].iter().any(is_duplicate);
+                self.port_use_count(&port.address, port.port) > 0 || extra.ports[..position].iter().any(is_duplicate);
             if !port.shared && (taken || capacity.reserves_port(&port.address, port.port)) {
                 return Err(FitError::Port { port: port.port });
             }
@@ -357,11 +357,11 @@ impl NodeUsage {
             || self.devices.values().flat_map(BTreeMap::values).any(|count| *count > 1)
     }
     /// How many allocations hold a port of an address.
-    pub fn port_holders(&self, address: &str, port: u16) -> u32 {
-        self.ports.get(address).map_or(0, |ports| count(ports, port))
+    pub fn port_use_count(&self, address: &str, port: u16) -> u32 {
+        self.ports.get(address).map_or(0, |ports| use_count(ports, port))
     }
     /// All held ports of an address, ascending.
-    pub fn ports_of(&self, address: &str) -> impl Iterator<Item = u16> {
+    pub fn ports_on_address(&self, address: &str) -> impl Iterator<Item = u16> {
         self.ports.get(address).into_iter().flatten().map(|entry| entry.0)
     }
     /// All addresses with held ports.
@@ -369,15 +369,15 @@ impl NodeUsage {
         self.ports.keys()
     }
     /// Whether a core is reserved by an allocation.
-    pub fn core_is_taken(&self, core: u16) -> bool {
-        count(&self.cores, core) > 0
+    pub fn is_core_reserved(&self, core: u16) -> bool {
+        use_count(&self.cores, core) > 0
     }
     /// All cores that allocations reserve, ascending.
     pub fn cores(&self) -> impl Iterator<Item = u16> {
         self.cores.iter().map(|entry| entry.0)
     }
     /// Whether an instance of a device is held.
-    pub fn device_is_taken(&self, key: &DeviceKey, id: &str) -> bool {
+    pub fn is_device_in_use(&self, key: &DeviceKey, id: &str) -> bool {
         self.devices.get(key).is_some_and(|group| group.contains_key(id))
     }
 }
@@ -386,7 +386,7 @@ impl Capacity {
     /// Whether the node reserves a port on an address.
     pub fn reserves_port(&self, address: &str, port: u16) -> bool {
         self.reserved_ports.contains(port)
-            || self.reserved_ports_of.get(address).is_some_and(|ports| ports.contains(port))
+            || self.reserved_ports_by_address.get(address).is_some_and(|ports| ports.contains(port))
     }
 }
 
@@ -396,11 +396,11 @@ mod tests {
 
     #[test]
     fn capacity_is_computed_quickly_for_very_long_lists() {
-        const MANY: usize = 20_000_000;
+        const LIST_LENGTH: usize = 20_000_000;
         let mut node = Node::default();
-        node.node_resources.cpu.reservable_cpu_cores = vec![2; MANY];
-        node.reserved_resources.cpu.reserved_cpu_cores = vec![1; MANY];
+        node.node_resources.cpu.reservable_cpu_cores = vec![2; LIST_LENGTH];
+        node.reserved_resources.cpu.reserved_cpu_cores = vec![1; LIST_LENGTH];
         // A quadratic search would take hours here.
-        assert_eq!(Capacity::of(&node).cores.len(), MANY);
+        assert_eq!(Capacity::from_node(&node).cores.len(), LIST_LENGTH);
     }
 }

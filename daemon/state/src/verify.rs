@@ -13,7 +13,7 @@ use crate::apply::is_live;
 use crate::dependency::edges;
 use crate::state::State;
 use crate::table::acl::secret_key;
-use crate::table::children::{TokenKey, token_key};
+use crate::table::children::{DispatchTokenKey, dispatch_token_key};
 use crate::usage::{Footprint, NodeUsage};
 
 impl State {
@@ -38,12 +38,15 @@ impl State {
     fn verify_usage(&self, problems: &mut Vec<String>) {
         let mut sums: BTreeMap<NodeId, NodeUsage> = BTreeMap::new();
         for allocation in self.allocations().filter(|allocation| self.holds_resources(allocation)) {
-            sums.entry(allocation.node_id).or_default().add(&Footprint::of(&allocation.allocated_resources));
+            sums.entry(allocation.node_id)
+                .or_default()
+                .add(&Footprint::from_resources(&allocation.allocated_resources));
         }
         for (id, record) in &self.nodes {
             let sum = sums.remove(id).unwrap_or_default();
             if record.usage != sum {
-                problems.push(format!("node {id} records the usage {:?}, but its allocations hold {sum:?}", record.usage));
+                problems
+                    .push(format!("node {id} records the usage {:?}, but its allocations hold {sum:?}", record.usage));
             }
         }
         for id in &self.released {
@@ -57,11 +60,11 @@ impl State {
         let (mut by_job, mut by_node, mut by_evaluation, mut by_deployment) = (0, 0, 0, 0);
         for allocation in self.allocations() {
             let id = allocation.id;
-            let Some(record) = self.record(&allocation.namespace, &allocation.job_id) else {
+            let Some(record) = self.job_record(&allocation.namespace, &allocation.job_id) else {
                 problems.push(format!("allocation {id} has no job record"));
                 continue;
             };
-            by_job += usize::from(self.allocations_by_job.contains(&(record.number, id)));
+            by_job += usize::from(self.allocations_by_job.contains(&(record.record_id, id)));
             by_node += usize::from(
                 self.allocations_by_node.get(&allocation.node_id).is_some_and(|on_node| on_node.contains(&id)),
             );
@@ -69,7 +72,7 @@ impl State {
             if allocation.deployment_id.is_some() {
                 by_deployment += usize::from(self.allocations_by_deployment.contains(&(allocation.deployment_id, id)));
             }
-            if self.job_of(allocation).is_none() {
+            if self.job_for_allocation(allocation).is_none() {
                 problems.push(format!("the job version of allocation {id} cannot be read"));
             }
         }
@@ -97,7 +100,7 @@ impl State {
                 evaluations.iter().filter(|evaluation| evaluation.status == EvaluationStatus::Blocked).count();
             let active = deployments.iter().filter(|deployment| deployment.status.is_active()).count();
             let pinned: u32 = record.pins.values().map(|pin| pin.allocations).sum();
-            for (what, count, recorded) in [
+            for (label, count, recorded) in [
                 ("allocations", allocations.len(), record.allocations),
                 ("referring allocations", allocations.len(), pinned),
                 ("live allocations", live, record.live_allocations),
@@ -108,7 +111,7 @@ impl State {
                 ("active deployments", active, record.active_deployments),
             ] {
                 if count != recorded as usize {
-                    problems.push(format!("job {key} has {count} {what}, and {recorded} are counted"));
+                    problems.push(format!("job {key} has {count} {label}, and {recorded} are counted"));
                 }
             }
             if record.is_empty() {
@@ -121,17 +124,19 @@ impl State {
         if self.dependents != self.jobs().flat_map(|job| edges(job)).collect::<OrdSet<(_, _)>>() {
             problems.push("the index of dependents differs from the jobs".to_owned());
         }
-        if self.dispatch_tokens != self.jobs().filter_map(|job| token_key(job)).collect::<OrdSet<TokenKey>>() {
+        if self.dispatch_tokens
+            != self.jobs().filter_map(|job| dispatch_token_key(job)).collect::<OrdSet<DispatchTokenKey>>()
+        {
             problems.push("the index of idempotency tokens differs from the jobs".to_owned());
         }
-        let (jobs, evaluations) = (self.evaluations_by_job.len(), self.evaluations.len());
-        if jobs != evaluations {
-            problems.push(format!("{evaluations} evaluations, and {jobs} in the index by job"));
+        let (indexed, evaluations) = (self.evaluations_by_job.len(), self.evaluations.len());
+        if indexed != evaluations {
+            problems.push(format!("{evaluations} evaluations, and {indexed} in the index by job"));
         }
     }
 
     /// The nodes whose usage exceeds their capacity. Empty unless a node has shrunk.
-    pub fn exceeded_nodes(&self) -> Vec<NodeId> {
+    pub fn overcommitted_nodes(&self) -> Vec<NodeId> {
         let exceeds_capacity = |usage: &NodeUsage, record: &crate::table::nodes::NodeRecord| {
             usage.cpu_shares > record.capacity.cpu_shares
                 || usage.memory_mb > record.capacity.memory_mb

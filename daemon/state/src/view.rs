@@ -14,7 +14,7 @@ use crate::table::host_volumes::StoredHostVolume;
 
 impl StoredCsiVolume {
     /// The specification with its claims. Mount flags are redacted, since they often hold credentials.
-    pub(crate) fn public(&self) -> CSIVolume {
+    pub(crate) fn to_api(&self) -> CSIVolume {
         let mut volume = self.volume.clone();
         let flags = volume.mount_options.as_mut().and_then(|options| options.mount_flags.as_mut());
         if let Some(flags) = flags.filter(|flags| !flags.is_empty()) {
@@ -40,7 +40,7 @@ impl StoredCsiVolume {
     }
 
     fn with_plugin(&self, plugin: Option<&CSIPlugin>) -> CSIVolume {
-        let mut volume = self.public();
+        let mut volume = self.to_api();
         if let Some(plugin) = plugin {
             volume.provider.clone_from(&plugin.provider);
             volume.provider_version.clone_from(&plugin.version);
@@ -75,7 +75,7 @@ impl State {
         let is_reachable = node.is_some_and(|node| node.status == NodeStatus::Ready);
         match claim.state {
             ClaimPhase::NodeDetached => text.push_str(", and the controller has yet to detach it"),
-            _ if !self.claim_has_ended(claim) => {}
+            _ if !self.is_claim_terminal(claim) => {}
             _ if is_reachable => text.push_str(", which has yet to unmount it"),
             _ => text.push_str(&format!(
                 ", which is unreachable and may still write; if that host is off, run `{}`",
@@ -94,7 +94,7 @@ impl State {
         for node in self.nodes().filter(|node| node.status != NodeStatus::Down) {
             for (is_controller, instances) in [(true, &node.csi_controller_plugins), (false, &node.csi_node_plugins)] {
                 for (id, info) in instances {
-                    let plugin = entry(&mut plugins, id, node.create_index, node.modify_index);
+                    let plugin = plugin_entry(&mut plugins, id, node.create_index, node.modify_index);
                     let healthy = info.healthy && node.status == NodeStatus::Ready;
                     plugin.controller_required |= info.requires_controller_plugin;
                     if !info.provider.is_empty() {
@@ -113,7 +113,7 @@ impl State {
         for job in self.jobs().filter(|job| !job.stop) {
             for group in &job.task_groups {
                 for config in group.tasks.iter().filter_map(|task| task.csi_plugin_config.as_ref()) {
-                    let plugin = entry(&mut plugins, &config.id, job.create_index, job.modify_index);
+                    let plugin = plugin_entry(&mut plugins, &config.id, job.create_index, job.modify_index);
                     let count = self.expected_allocations(job, group);
                     plugin.controllers_expected += if config.kind == "node" { 0 } else { count };
                     plugin.nodes_expected += if config.kind == "controller" { 0 } else { count };
@@ -253,7 +253,7 @@ impl State {
             followup_eval_id: allocation.followup_eval_id,
             id: allocation.id,
             job_id: allocation.job_id.clone(),
-            job_type: self.job_of(allocation).map(|job| job.kind).unwrap_or_default(),
+            job_type: self.job_for_allocation(allocation).map(|job| job.kind).unwrap_or_default(),
             job_version: allocation.job_version,
             modify_index: allocation.modify_index,
             modify_time: allocation.modify_time,
@@ -272,10 +272,15 @@ impl State {
 }
 
 /// Gets or creates the plugin with an ID, and widens its indexes to cover one more of its nodes or jobs.
-fn entry<'a>(plugins: &'a mut BTreeMap<String, CSIPlugin>, id: &str, created: u64, modified: u64) -> &'a mut CSIPlugin {
-    let new = || CSIPlugin { id: id.to_owned(), create_index: created, ..CSIPlugin::default() };
+fn plugin_entry<'a>(
+    plugins: &'a mut BTreeMap<String, CSIPlugin>,
+    id: &str,
+    create_index: u64,
+    modify_index: u64,
+) -> &'a mut CSIPlugin {
+    let new = || CSIPlugin { id: id.to_owned(), create_index, ..CSIPlugin::default() };
     let plugin = plugins.entry(id.to_owned()).or_insert_with(new);
-    plugin.create_index = plugin.create_index.min(created);
-    plugin.modify_index = plugin.modify_index.max(modified);
+    plugin.create_index = plugin.create_index.min(create_index);
+    plugin.modify_index = plugin.modify_index.max(modify_index);
     plugin
 }

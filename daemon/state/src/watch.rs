@@ -91,7 +91,7 @@ impl Table {
     ];
 
     /// The number of tables in the first command set.
-    pub(crate) const FIRST_SET: usize = 12;
+    pub(crate) const FIRST_SET_COUNT: usize = 12;
 
     /// The name of the table; snapshots refer to it.
     pub const fn name(self) -> &'static str {

@@ -23,17 +23,17 @@ mod apply {
 const NODE: NodeId = NodeId([1; 16]);
 
 /// A state with a simulated clock and log index.
-struct Cluster {
+struct TestCluster {
     state: State,
     index: u64,
     /// How far a test has moved the clock ahead.
-    seconds: i64,
+    clock_offset_secs: i64,
 }
 
-impl Cluster {
+impl TestCluster {
     /// One ready node with 1,000 MHz, 1,000 MB and three cores.
     fn new() -> Self {
-        let mut cluster = Self { state: State::new(), index: 10, seconds: 0 };
+        let mut cluster = Self { state: State::new(), index: 10, clock_offset_secs: 0 };
         cluster.add_node(NODE);
         cluster
     }
@@ -44,7 +44,7 @@ impl Cluster {
         applied
     }
     fn now(&self) -> Time {
-        Time(self.index as i64 * 1_000).plus(Duration::from_secs(self.seconds))
+        Time(self.index as i64 * 1_000).plus(Duration::from_secs(self.clock_offset_secs))
     }
     #[track_caller]
     fn expect_accepted(&mut self, command: Command) -> Applied {
@@ -59,12 +59,12 @@ impl Cluster {
         assert_eq!((applied.changes, applied.events), (vec![], vec![]));
         applied.response.refused().unwrap().clone()
     }
-    fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) {
+    fn update_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) {
         let mut node = (**self.state.node(id).unwrap()).clone();
         change(&mut node);
         self.expect_accepted(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
     }
-    fn node_status(&mut self, id: NodeId, status: NodeStatus) -> Applied {
+    fn set_node_status(&mut self, id: NodeId, status: NodeStatus) -> Applied {
         self.expect_accepted(Command::NodeStatus(NodeStatusSet { id, status, ..NodeStatusSet::default() }))
     }
     fn add_node(&mut self, id: NodeId) {
@@ -97,7 +97,7 @@ impl Cluster {
         let placements = placements
             .iter()
             .map(|(id, cpu)| Placement {
-                id: allocation(*id),
+                id: allocation_id(*id),
                 node_id: NODE,
                 index: u64::from(*id),
                 resources: Some(Arc::new(resources(*cpu, |_| {}))),
@@ -130,7 +130,7 @@ impl Cluster {
     }
     fn set_client_status_and_health(&mut self, id: u8, client_status: ClientStatus, healthy: Option<bool>) {
         let update = AllocationClientUpdate {
-            id: allocation(id),
+            id: allocation_id(id),
             client_status,
             deployment_status: Some(AllocDeploymentStatus { healthy, ..AllocDeploymentStatus::default() }),
             ..AllocationClientUpdate::default()
@@ -140,11 +140,11 @@ impl Cluster {
             evaluations: vec![],
         }));
     }
-    fn evaluate(&mut self, status: EvaluationStatus, queued: i64) -> Applied {
+    fn upsert_evaluation(&mut self, status: EvaluationStatus, queued: i64) -> Applied {
         self.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![evaluation(7, status, queued)] }))
     }
-    fn allocation(&self, id: u8) -> &Arc<Allocation> {
-        self.state.allocation(allocation(id)).unwrap()
+    fn stored_allocation(&self, id: u8) -> &Arc<Allocation> {
+        self.state.allocation(allocation_id(id)).unwrap()
     }
     fn used_cpu(&self) -> i64 {
         self.state.node_usage(NODE).unwrap().cpu_shares
@@ -156,7 +156,7 @@ fn assert_round_trip(state: &State) {
     snapshot::write(state, &mut bytes).unwrap();
     assert_eq!(snapshot::read(bytes.as_slice()).unwrap(), *state);
 }
-fn allocation(id: u8) -> AllocationId {
+fn allocation_id(id: u8) -> AllocationId {
     AllocationId([id; 16])
 }
 fn evaluation(id: u8, status: EvaluationStatus, queued: i64) -> Evaluation {
@@ -177,12 +177,12 @@ fn resources(cpu: i64, change: impl FnOnce(&mut AllocatedResources)) -> Allocate
     resources
 }
 fn stop(id: u8) -> AllocationStop {
-    AllocationStop { id: allocation(id), desired_status: DesiredStatus::Stop, ..AllocationStop::default() }
+    AllocationStop { id: allocation_id(id), desired_status: DesiredStatus::Stop, ..AllocationStop::default() }
 }
 
 #[test]
-fn a_plan_is_committed_as_far_as_its_nodes_have_capacity() {
-    let mut cluster = Cluster::new();
+fn commits_only_the_placements_that_fit() {
+    let mut cluster = TestCluster::new();
     let other = NodeId([2; 16]);
     cluster.add_node(other);
     cluster.register(3);
@@ -190,45 +190,46 @@ fn a_plan_is_committed_as_far_as_its_nodes_have_capacity() {
     let mut plan = cluster.plan(&[(2, 500), (3, 100)]);
     plan.placements[0].placements[1].node_id = other;
     let result = cluster.commit(plan);
-    assert_eq!((result.placed, &result.rejected_nodes, &result.rejected), (1, &vec![NODE], &vec![allocation(2)]));
+    assert_eq!((result.placed, &result.rejected_nodes, &result.rejected), (1, &vec![NODE], &vec![allocation_id(2)]));
     assert_eq!(result.refresh_index, cluster.index);
     assert_eq!(cluster.used_cpu(), 600);
-    assert_eq!(cluster.allocation(3).name, "j.web[3]");
-    assert_eq!(cluster.allocation(3).node_name, "n1");
+    assert_eq!(cluster.stored_allocation(3).name, "j.web[3]");
+    assert_eq!(cluster.stored_allocation(3).node_name, "n1");
 
-    let mut all = cluster.plan(&[(4, 500), (5, 100)]);
-    all.all_at_once = true;
-    all.placements[0].placements[1].node_id = other;
-    assert_eq!(cluster.commit(all).placed, 0);
-    assert!(cluster.state.allocation(allocation(5)).is_none());
+    let mut all_at_once_plan = cluster.plan(&[(4, 500), (5, 100)]);
+    all_at_once_plan.all_at_once = true;
+    all_at_once_plan.placements[0].placements[1].node_id = other;
+    assert_eq!(cluster.commit(all_at_once_plan).placed, 0);
+    assert!(cluster.state.allocation(allocation_id(5)).is_none());
 }
 
 #[test]
-fn cores_ports_and_devices_are_given_once() {
-    for (taken, collides) in [
-        (resources(1, |all| all.tasks.get_mut("server").unwrap().cpu.reserved_cores = vec![1]), true),
-        (resources(1, |all| all.tasks.get_mut("server").unwrap().cpu.reserved_cores = vec![7]), true),
+fn exclusive_resources_are_not_assigned_twice() {
+    for (requested, collides) in [
+        (resources(1, |allocated| allocated.tasks.get_mut("server").unwrap().cpu.reserved_cores = vec![1]), true),
+        (resources(1, |allocated| allocated.tasks.get_mut("server").unwrap().cpu.reserved_cores = vec![7]), true),
         (
-            resources(1, |all| {
-                all.shared.ports = vec![PortMapping { value: 80, host_ip: "10.0.0.1".into(), ..PortMapping::default() }]
+            resources(1, |allocated| {
+                allocated.shared.ports =
+                    vec![PortMapping { value: 80, host_ip: "10.0.0.1".into(), ..PortMapping::default() }]
             }),
             true,
         ),
         (resources(1, |_| {}), false),
     ] {
-        let mut cluster = Cluster::new();
+        let mut cluster = TestCluster::new();
         cluster.register(2);
         let mut plan = cluster.plan(&[(1, 1), (2, 1)]);
         for placement in &mut plan.placements[0].placements {
-            placement.resources = Some(Arc::new(taken.clone()));
+            placement.resources = Some(Arc::new(requested.clone()));
         }
-        assert_eq!(cluster.commit(plan).placed, if collides { 0 } else { 2 }, "{taken:?}");
+        assert_eq!(cluster.commit(plan).placed, if collides { 0 } else { 2 }, "{requested:?}");
     }
 }
 
 #[test]
 fn a_negative_amount_adds_no_capacity() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     assert_eq!(cluster.place(&[(1, -5000), (2, 900)]).placed, 2);
     assert_eq!(cluster.place(&[(3, 200)]).placed, 0);
@@ -236,8 +237,8 @@ fn a_negative_amount_adds_no_capacity() {
 }
 
 #[test]
-fn a_stopped_allocation_holds_its_capacity_until_its_client_is_done_or_a_successor_takes_it() {
-    let mut cluster = Cluster::new();
+fn stopped_allocation_holds_resources_until_terminal_or_replaced() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
     cluster.set_client_status(1, ClientStatus::Running);
@@ -245,9 +246,9 @@ fn a_stopped_allocation_holds_its_capacity_until_its_client_is_done_or_a_success
     stopping.stops = vec![stop(1)];
     cluster.commit(stopping);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 0, "the first one may still run");
-    let mut again = cluster.plan(&[(9, 800)]);
-    again.placements[0].placements[0].index = 1;
-    assert_eq!(cluster.commit(again).placed, 1, "a successor with the same name may use its capacity");
+    let mut successor_plan = cluster.plan(&[(9, 800)]);
+    successor_plan.placements[0].placements[0].index = 1;
+    assert_eq!(cluster.commit(successor_plan).placed, 1, "a successor with the same name may use its capacity");
     assert_eq!(cluster.used_cpu(), 800);
     cluster.set_client_status(1, ClientStatus::Complete);
     cluster.set_client_status(9, ClientStatus::Complete);
@@ -258,29 +259,29 @@ fn a_stopped_allocation_holds_its_capacity_until_its_client_is_done_or_a_success
     // first has stopped.
     let mut update = cluster.plan(&[(3, 900)]);
     update.stops = vec![stop(2)];
-    update.placements[0].placements[0].previous = allocation(2);
+    update.placements[0].placements[0].previous = allocation_id(2);
     assert_eq!(cluster.commit(update).placed, 1);
     assert_eq!(cluster.used_cpu(), 900);
-    assert_eq!(cluster.allocation(2).next_allocation, allocation(3));
+    assert_eq!(cluster.stored_allocation(2).next_allocation, allocation_id(3));
     cluster.set_client_status(2, ClientStatus::Complete);
     assert_eq!(cluster.used_cpu(), 900, "resources that went to the successor are not freed twice");
 }
 
 #[test]
 fn a_delayed_batch_is_ignored_after_a_newer_one() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     cluster.place(&[(1, 100), (2, 100)]);
     let mut report = |batches: &[(u64, u8, ClientStatus)]| {
-        let update = |(number, id, client_status): &(u64, u8, ClientStatus)| AllocationClientUpdate {
-            id: allocation(*id),
+        let update = |(sequence, id, client_status): &(u64, u8, ClientStatus)| AllocationClientUpdate {
+            id: allocation_id(*id),
             client_status: *client_status,
-            number: *number,
+            sequence: *sequence,
             ..AllocationClientUpdate::default()
         };
         let updates = batches.iter().map(update).collect();
         cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations: vec![] }));
-        [1, 2].map(|id| cluster.allocation(id).client_status)
+        [1, 2].map(|id| cluster.stored_allocation(id).client_status)
     };
     let (running, complete, failed) = (ClientStatus::Running, ClientStatus::Complete, ClientStatus::Failed);
     assert_eq!(report(&[(7, 1, running), (7, 2, running)]), [running, running], "every update of a batch is applied");
@@ -297,10 +298,14 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
         snapshot::write(&cluster.state, &mut bytes).unwrap();
         snapshot::read(&bytes[..]).unwrap()
     };
-    assert_eq!((stored.last_update_sequence(NODE), &stored), (9, &cluster.state), "snapshots persist the sequence number");
+    assert_eq!(
+        (stored.last_update_sequence(NODE), &stored),
+        (9, &cluster.state),
+        "snapshots persist the sequence number"
+    );
     cluster.apply(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() }));
     let delayed =
-        AllocationClientUpdate { id: allocation(1), client_status: complete, number: 10, ..Default::default() };
+        AllocationClientUpdate { id: allocation_id(1), client_status: complete, sequence: 10, ..Default::default() };
     cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates {
         updates: vec![delayed],
         evaluations: vec![],
@@ -310,23 +315,23 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
 
 #[test]
 fn identical_client_descriptions_share_one_string() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     cluster.place(&[(1, 100), (2, 100)]);
     let report = |id| AllocationClientUpdate {
-        id: allocation(id),
+        id: allocation_id(id),
         client_description: "Tasks are running".into(),
         ..AllocationClientUpdate::default()
     };
     let updates = vec![report(1), report(2)];
     cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations: vec![] }));
-    let [one, other] = [1, 2].map(|id| &cluster.allocation(id).client_description);
-    assert_eq!((one.as_str(), one.as_ptr()), ("Tasks are running", other.as_ptr()));
+    let [first, second] = [1, 2].map(|id| &cluster.stored_allocation(id).client_description);
+    assert_eq!((first.as_str(), first.as_ptr()), ("Tasks are running", second.as_ptr()));
 }
 
 #[test]
-fn plans_of_an_older_job_or_an_older_state_are_dropped_whole() {
-    let mut cluster = Cluster::new();
+fn rejects_stale_plans_entirely() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     let old = cluster.plan(&[(1, 10)]);
     cluster.register(2);
@@ -345,7 +350,7 @@ fn plans_of_an_older_job_or_an_older_state_are_dropped_whole() {
 }
 
 #[test]
-fn nodes_that_are_down_ineligible_or_draining_get_nothing() {
+fn rejects_placements_on_down_ineligible_or_draining_nodes() {
     let eligibility = Command::NodeEligibility(NodeEligibilitySet {
         id: NODE,
         eligibility: Eligibility::Ineligible,
@@ -359,7 +364,7 @@ fn nodes_that_are_down_ineligible_or_draining_get_nothing() {
     });
     let deregister = Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] });
     for command in [eligibility, down, drain, deregister] {
-        let mut cluster = Cluster::new();
+        let mut cluster = TestCluster::new();
         cluster.register(1);
         cluster.apply(command.clone());
         assert_eq!(cluster.place(&[(1, 10)]).rejected_nodes, vec![NODE], "{command:?}");
@@ -367,78 +372,78 @@ fn nodes_that_are_down_ineligible_or_draining_get_nothing() {
 }
 
 #[test]
-fn a_preempted_allocation_frees_capacity_for_the_one_that_evicts_it() {
-    let mut cluster = Cluster::new();
+fn preemption_frees_capacity_for_the_preempting_allocation() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
     let mut plan = cluster.plan(&[(2, 900)]);
-    plan.placements[0].placements[0].preempted = vec![allocation(1)];
-    plan.preemptions = vec![AllocationPreemption { id: allocation(1), by: allocation(2) }];
+    plan.placements[0].placements[0].preempted = vec![allocation_id(1)];
+    plan.preemptions = vec![AllocationPreemption { id: allocation_id(1), by: allocation_id(2) }];
     assert_eq!(cluster.commit(plan).placed, 1);
-    let evicted = cluster.allocation(1);
+    let evicted = cluster.stored_allocation(1);
     assert_eq!(evicted.desired_status, DesiredStatus::Evict);
-    assert_eq!(evicted.desired_description, format!("Preempted by alloc ID {}", allocation(2)).as_str());
-    assert_eq!(evicted.preempted_by_allocation, allocation(2));
+    assert_eq!(evicted.desired_description, format!("Preempted by alloc ID {}", allocation_id(2)).as_str());
+    assert_eq!(evicted.preempted_by_allocation, allocation_id(2));
     assert_eq!(cluster.used_cpu(), 900);
 }
 
 #[test]
-fn nothing_is_evicted_for_a_job_that_is_purged_while_its_plan_is_on_the_way() {
-    let mut cluster = Cluster::new();
+fn skips_preemptions_if_the_job_was_purged_before_commit() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
     let mut plan = cluster.plan(&[(2, 900)]);
-    plan.placements[0].placements[0].preempted = vec![allocation(1)];
-    plan.preemptions = vec![AllocationPreemption { id: allocation(1), by: allocation(2) }];
+    plan.placements[0].placements[0].preempted = vec![allocation_id(1)];
+    plan.preemptions = vec![AllocationPreemption { id: allocation_id(1), by: allocation_id(2) }];
     let (namespace, id) = ("default".into(), "j".into());
     cluster.apply(Command::JobDeregister(JobDeregister { namespace, id, purge: true, ..JobDeregister::default() }));
     assert_eq!(cluster.commit(plan).placed, 0);
-    assert_eq!(cluster.allocation(1).desired_status, DesiredStatus::Run);
+    assert_eq!(cluster.stored_allocation(1).desired_status, DesiredStatus::Run);
 }
 
 #[test]
-fn nothing_is_stopped_for_a_successor_that_finds_no_capacity() {
-    let mut cluster = Cluster::new();
+fn cancels_the_stop_when_the_successor_does_not_fit() {
+    let mut cluster = TestCluster::new();
     let full = NodeId([2; 16]);
     cluster.add_node(full);
     cluster.register(3);
-    let mut before = cluster.plan(&[(1, 800), (2, 900), (3, 100)]);
-    before.placements[0].placements[1].node_id = full;
-    cluster.commit(before);
+    let mut initial_plan = cluster.plan(&[(1, 800), (2, 900), (3, 100)]);
+    initial_plan.placements[0].placements[1].node_id = full;
+    cluster.commit(initial_plan);
 
     // 4 replaces 1 on a node that has since filled up; 5 depends on the resources of 1; 6 replaces 3 and fits.
     let mut update = cluster.plan(&[(4, 800), (5, 800), (6, 50)]);
     update.stops = vec![stop(1), stop(3)];
     update.placements[0].placements[0].node_id = full;
-    update.placements[0].placements[0].previous = allocation(1);
-    update.placements[0].placements[2].previous = allocation(3);
+    update.placements[0].placements[0].previous = allocation_id(1);
+    update.placements[0].placements[2].previous = allocation_id(3);
     let mut reduced = update.clone();
     let result = cluster.commit(update);
     assert_eq!((result.placed, result.rejected_nodes.len()), (0, 2));
-    assert_eq!(cluster.allocation(1).desired_status, DesiredStatus::Run);
-    assert_eq!(cluster.allocation(3).desired_status, DesiredStatus::Run);
+    assert_eq!(cluster.stored_allocation(1).desired_status, DesiredStatus::Run);
+    assert_eq!(cluster.stored_allocation(3).desired_status, DesiredStatus::Run);
 
     reduced.placements[0].placements.remove(1);
     reduced.snapshot_index = cluster.index;
     assert_eq!(cluster.commit(reduced).placed, 1);
-    assert_eq!(cluster.allocation(1).desired_status, DesiredStatus::Run);
-    assert_eq!(cluster.allocation(3).desired_status, DesiredStatus::Stop);
+    assert_eq!(cluster.stored_allocation(1).desired_status, DesiredStatus::Run);
+    assert_eq!(cluster.stored_allocation(3).desired_status, DesiredStatus::Stop);
 
     let mut lost = cluster.plan(&[(7, 800)]);
     lost.stops = vec![AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(1) }];
     lost.placements[0].placements[0].node_id = full;
-    lost.placements[0].placements[0].previous = allocation(1);
+    lost.placements[0].placements[0].previous = allocation_id(1);
     assert_eq!(cluster.commit(lost).placed, 0);
     assert_eq!(
-        cluster.allocation(1).client_status,
+        cluster.stored_allocation(1).client_status,
         ClientStatus::Lost,
         "it is lost even though its successor was rejected"
     );
 }
 
 #[test]
-fn a_lost_allocation_whose_client_comes_back_gets_no_capacity_again() {
-    let mut cluster = Cluster::new();
+fn lost_allocation_does_not_regain_resources_on_reconnect() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
     let mut plan = cluster.plan(&[]);
@@ -448,12 +453,12 @@ fn a_lost_allocation_whose_client_comes_back_gets_no_capacity_again() {
     cluster.place(&[(2, 900)]);
     cluster.set_client_status(1, ClientStatus::Running);
     assert_eq!(cluster.used_cpu(), 900);
-    assert_eq!(cluster.allocation(1).alloc_states.len(), 1);
+    assert_eq!(cluster.stored_allocation(1).alloc_states.len(), 1);
 }
 
 #[test]
-fn an_allocation_that_is_disconnected_again_and_again_does_not_grow() {
-    let mut cluster = Cluster::new();
+fn repeated_disconnects_keep_alloc_states_bounded() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     cluster.place(&[(1, 100)]);
     for _ in 0..20 {
@@ -464,13 +469,13 @@ fn an_allocation_that_is_disconnected_again_and_again_does_not_grow() {
             cluster.commit(plan);
         }
     }
-    let states = &cluster.allocation(1).alloc_states;
+    let states = &cluster.stored_allocation(1).alloc_states;
     assert_eq!((states.len(), states[9].value.as_str()), (10, "unknown"));
 }
 
 #[test]
 fn a_node_keeps_its_secret_and_server_owned_fields() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     let id = NodeId([3; 16]);
     let register = |secret: u8| {
         let node = Arc::new(Node { id, status: NodeStatus::Ready, node_pool: "gpu".into(), ..Node::default() });
@@ -481,7 +486,7 @@ fn a_node_keeps_its_secret_and_server_owned_fields() {
     assert!(cluster.state.node(id).unwrap().computed_class.starts_with("v1:"));
     let drain = NodeDrainSet { id, strategy: Some(DrainStrategy::default()), ..NodeDrainSet::default() };
     cluster.apply(Command::NodeDrain(drain));
-    assert_eq!(cluster.apply(register(2)).response, Response::Refused(Refused::NodeSecret));
+    assert_eq!(cluster.apply(register(2)).response, Response::Refused(Refused::NodeSecretMismatch));
     cluster.apply(register(1));
     let node = cluster.state.node(id).unwrap();
     assert!(node.drain && node.scheduling_eligibility == Eligibility::Ineligible);
@@ -490,7 +495,7 @@ fn a_node_keeps_its_secret_and_server_owned_fields() {
 }
 
 #[test]
-fn an_entry_of_another_release_is_read_with_what_both_know() {
+fn decoding_ignores_unknown_fields_and_defaults_missing_ones() {
     // `Stable` was not written (zero), and a field of a later release was.
     let inner = std::collections::BTreeMap::from([("Namespace", "default"), ("ID", "j"), ("Later", "x")]);
     let bytes = rmp_serde::to_vec_named(&std::collections::BTreeMap::from([("JobStability", inner)])).unwrap();
@@ -499,14 +504,14 @@ fn an_entry_of_another_release_is_read_with_what_both_know() {
 }
 
 #[test]
-fn events_are_called_after_their_command_and_carry_the_thing_as_it_is_then() {
-    let mut cluster = Cluster::new();
+fn events_use_the_command_kind_and_carry_the_resulting_object() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     let plans = PlanResults { plans: vec![cluster.plan(&[(1, 100)])], evaluations: vec![] };
     let applied = cluster.apply(Command::PlanResults(plans));
     let placed = applied.events.iter().find(|event| event.topic() == Topic::Allocation).unwrap();
     assert_eq!(placed.kind, EventKind::PlanResult);
-    let id = allocation(1);
+    let id = allocation_id(1);
     assert_eq!(placed.payload, cluster.state.allocation(id).cloned().map(Payload::Allocation));
     assert_eq!(placed.filter_keys().unwrap()[0], "j");
     assert_eq!((placed.namespace(), placed.key()), ("default", id.to_string()));
@@ -520,35 +525,40 @@ fn events_are_called_after_their_command_and_carry_the_thing_as_it_is_then() {
 }
 
 #[test]
-fn nodes_are_sent_server_changes_but_not_their_own_updates() {
-    let mut cluster = Cluster::new();
+fn nodes_are_notified_of_server_changes_but_not_their_own_updates() {
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     let plan = cluster.plan(&[(2, 10), (1, 10)]);
     let placed = cluster.apply(Command::PlanResults(PlanResults { plans: vec![plan], evaluations: vec![] }));
-    assert_eq!(placed.assigned, [(NODE, allocation(1)), (NODE, allocation(2))]);
-    let ended = |id| AllocationClientUpdate {
-        id: allocation(id),
+    assert_eq!(placed.node_updates, [(NODE, allocation_id(1)), (NODE, allocation_id(2))]);
+    let completed_update = |id| AllocationClientUpdate {
+        id: allocation_id(id),
         client_status: ClientStatus::Complete,
         ..AllocationClientUpdate::default()
     };
     let reported = cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates {
-        updates: vec![ended(1)],
+        updates: vec![completed_update(1)],
         evaluations: vec![],
     }));
-    assert_eq!(reported.assigned, []);
+    assert_eq!(reported.node_updates, []);
     let mut stopping = cluster.plan(&[]);
     stopping.stops = vec![stop(2)];
     let stopped = cluster.apply(Command::PlanResults(PlanResults { plans: vec![stopping], evaluations: vec![] }));
-    assert_eq!(stopped.assigned, [(NODE, allocation(2))]);
+    assert_eq!(stopped.node_updates, [(NODE, allocation_id(2))]);
     // The shutdown delay can be skipped for an allocation that is already stopping.
     let transition = DesiredTransition { no_shutdown_delay: Some(true), ..DesiredTransition::default() };
-    let transitions = vec![AllocationTransition { id: allocation(2), transition }];
+    let transitions = vec![AllocationTransition { id: allocation_id(2), transition }];
     let skip_delay = AllocationDesiredTransitions { transitions, evaluations: vec![] };
-    assert_eq!(cluster.apply(Command::AllocationDesiredTransition(skip_delay)).assigned, [(NODE, allocation(2))]);
+    assert_eq!(
+        cluster.apply(Command::AllocationDesiredTransition(skip_delay)).node_updates,
+        [(NODE, allocation_id(2))]
+    );
     let (namespace, id) = ("default".into(), "j".into());
     let skip_delay = JobDeregister { namespace, id, no_shutdown_delay: true, ..JobDeregister::default() };
-    assert_eq!(cluster.apply(Command::JobDeregister(skip_delay)).assigned, [(NODE, allocation(2))]);
-    let removed = cluster
-        .apply(Command::EvaluationDelete(EvaluationDelete { evaluations: vec![], allocations: vec![allocation(1)] }));
-    assert_eq!(removed.assigned, [(NODE, allocation(1))]);
+    assert_eq!(cluster.apply(Command::JobDeregister(skip_delay)).node_updates, [(NODE, allocation_id(2))]);
+    let removed = cluster.apply(Command::EvaluationDelete(EvaluationDelete {
+        evaluations: vec![],
+        allocations: vec![allocation_id(1)],
+    }));
+    assert_eq!(removed.node_updates, [(NODE, allocation_id(1))]);
 }

@@ -13,10 +13,10 @@ const MAX_BYTES_PER_INSTANCE: usize = 600;
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
 /// Counts live bytes, each block rounded up to 16 as allocators do.
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: every call is passed on to the system allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATED.fetch_add(layout.size().next_multiple_of(16), Ordering::Relaxed);
         // SAFETY: the caller upholds the contract of `alloc`.
@@ -30,9 +30,9 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-fn id(number: u64) -> AllocationId {
+fn scattered_id(number: u64) -> AllocationId {
     AllocationId(u128::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_be_bytes())
 }
 
@@ -44,7 +44,7 @@ fn an_instance_with_tags_meta_and_a_check_stays_within_its_budget() {
     let task_groups = vec![TaskGroup { name: "g".into(), ..TaskGroup::default() }];
     let job = Arc::new(Job { id: "j".into(), namespace: "default".into(), task_groups, ..Job::default() });
     state.apply(2, Time(1), Command::JobRegister(JobRegister { job, ..Default::default() }));
-    let place = |index| Placement { id: id(index), node_id: NodeId([1; 16]), index, ..Placement::default() };
+    let place = |index| Placement { id: scattered_id(index), node_id: NodeId([1; 16]), index, ..Placement::default() };
     let placements = (0..INSTANCES).map(place).collect();
     let placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
     let plan =
@@ -57,7 +57,7 @@ fn an_instance_with_tags_meta_and_a_check_stays_within_its_budget() {
         let output = format!("TCP connect {address}:20000: Success").into();
         let meta = [("external-source".to_owned(), "nomad".to_owned())].into();
         let instance = ServiceInstance {
-            id: format!("_nomad-task-{}-group-g-{name}-http", id(number)).into(),
+            id: format!("_nomad-task-{}-group-g-{name}-http", scattered_id(number)).into(),
             name: name.into(),
             address: address.into(),
             tags: vec!["production".into(), "traefik.enable=true".into()],
@@ -70,13 +70,16 @@ fn an_instance_with_tags_meta_and_a_check_stays_within_its_budget() {
             }],
             ..ServiceInstance::default()
         };
-        let updates =
-            vec![AllocationClientUpdate { id: id(number), services: Some(vec![instance]), ..Default::default() }];
+        let updates = vec![AllocationClientUpdate {
+            id: scattered_id(number),
+            services: Some(vec![instance]),
+            ..Default::default()
+        }];
         let command = Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations: Vec::new() });
         state.apply(4 + number, Time(1), command);
     }
     assert_eq!(state.service_count() as u64, INSTANCES);
-    let each = (ALLOCATED.load(Ordering::Relaxed) - before) / state.service_count();
-    println!("{each} bytes per instance");
-    assert!(each <= MAX_BYTES_PER_INSTANCE, "{each} bytes per instance");
+    let bytes_per_instance = (ALLOCATED.load(Ordering::Relaxed) - before) / state.service_count();
+    println!("{bytes_per_instance} bytes per instance");
+    assert!(bytes_per_instance <= MAX_BYTES_PER_INSTANCE, "{bytes_per_instance} bytes per instance");
 }

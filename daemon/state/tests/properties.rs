@@ -27,20 +27,20 @@ enum Operation {
     RegisterJob { job: u8, count: u8, enforce: Option<u8> },
     DeregisterJob { job: u8, purge: bool },
     DeleteJob { job: u8 },
-    Stable { job: u8, version: u8 },
+    MarkStable { job: u8, version: u8 },
     Scale { job: u8, count: u8 },
     RegisterNode { node: u8 },
     DeregisterNode { node: u8 },
-    Status { node: u8, status: u8 },
-    Eligible { node: u8, eligible: bool },
-    Drain { node: u8, on: bool },
-    Evaluate { evaluation: u8, job: u8, status: u8, queued: u8 },
-    Delete { evaluation: u8, allocation: u8 },
-    Client { allocation: u8, status: u8, healthy: Option<bool> },
-    Transition { allocation: u8 },
+    SetNodeStatus { node: u8, status: u8 },
+    SetEligibility { node: u8, eligible: bool },
+    Drain { node: u8, enable: bool },
+    UpsertEvaluation { evaluation: u8, job: u8, status: u8, queued: u8 },
+    DeleteEvaluation { evaluation: u8, allocation: u8 },
+    ClientUpdate { allocation: u8, status: u8, healthy: Option<bool> },
+    Migrate { allocation: u8 },
     Plan(Vec<PlanSpec>),
     DeploymentStatus { deployment: u8, status: u8 },
-    Health { deployment: u8, allocation: u8, healthy: bool },
+    SetHealth { deployment: u8, allocation: u8, healthy: bool },
     DeleteDeployment { deployment: u8 },
     Reconcile,
 }
@@ -74,23 +74,23 @@ fn operation() -> impl Strategy<Value = Operation> {
             .prop_map(|(job, count, enforce)| Operation::RegisterJob { job, count, enforce }),
         1 => (small.clone(), any::<bool>()).prop_map(|(job, purge)| Operation::DeregisterJob { job, purge }),
         1 => small.clone().prop_map(|job| Operation::DeleteJob { job }),
-        1 => (small.clone(), 0u8..3).prop_map(|(job, version)| Operation::Stable { job, version }),
+        1 => (small.clone(), 0u8..3).prop_map(|(job, version)| Operation::MarkStable { job, version }),
         1 => (small.clone(), 0u8..5).prop_map(|(job, count)| Operation::Scale { job, count }),
         3 => small.clone().prop_map(|node| Operation::RegisterNode { node }),
         1 => small.clone().prop_map(|node| Operation::DeregisterNode { node }),
-        1 => (small.clone(), small.clone()).prop_map(|(node, status)| Operation::Status { node, status }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(node, eligible)| Operation::Eligible { node, eligible }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(node, on)| Operation::Drain { node, on }),
+        1 => (small.clone(), small.clone()).prop_map(|(node, status)| Operation::SetNodeStatus { node, status }),
+        1 => (small.clone(), any::<bool>()).prop_map(|(node, eligible)| Operation::SetEligibility { node, eligible }),
+        1 => (small.clone(), any::<bool>()).prop_map(|(node, enable)| Operation::Drain { node, enable }),
         3 => (0u8..8, small.clone(), 0u8..5, 0u8..4)
-            .prop_map(|(evaluation, job, status, queued)| Operation::Evaluate { evaluation, job, status, queued }),
-        1 => (0u8..8, 0u8..24).prop_map(|(evaluation, allocation)| Operation::Delete { evaluation, allocation }),
+            .prop_map(|(evaluation, job, status, queued)| Operation::UpsertEvaluation { evaluation, job, status, queued }),
+        1 => (0u8..8, 0u8..24).prop_map(|(evaluation, allocation)| Operation::DeleteEvaluation { evaluation, allocation }),
         6 => (0u8..24, 0u8..6, prop::option::of(any::<bool>()))
-            .prop_map(|(allocation, status, healthy)| Operation::Client { allocation, status, healthy }),
-        1 => (0u8..24).prop_map(|allocation| Operation::Transition { allocation }),
+            .prop_map(|(allocation, status, healthy)| Operation::ClientUpdate { allocation, status, healthy }),
+        1 => (0u8..24).prop_map(|allocation| Operation::Migrate { allocation }),
         12 => prop::collection::vec(plan(), 1..3).prop_map(Operation::Plan),
         1 => (small.clone(), 0u8..5).prop_map(|(deployment, status)| Operation::DeploymentStatus { deployment, status }),
         1 => (small.clone(), 0u8..24, any::<bool>())
-            .prop_map(|(deployment, allocation, healthy)| Operation::Health { deployment, allocation, healthy }),
+            .prop_map(|(deployment, allocation, healthy)| Operation::SetHealth { deployment, allocation, healthy }),
         1 => small.prop_map(|deployment| Operation::DeleteDeployment { deployment }),
         1 => Just(Operation::Reconcile),
     ]
@@ -128,7 +128,7 @@ fn plan() -> impl Strategy<Value = PlanSpec> {
         })
 }
 
-fn name(job: u8) -> nomadd_model::Text {
+fn job_name(job: u8) -> nomadd_model::Text {
     format!("job{job}").into()
 }
 fn allocation_id(number: u8) -> AllocationId {
@@ -143,8 +143,8 @@ fn evaluation_id(number: u8) -> EvaluationId {
 fn deployment_id(number: u8) -> DeploymentId {
     DeploymentId([number + 1; 16])
 }
-fn pick<T: Copy>(all: &[T], number: u8) -> T {
-    all[usize::from(number) % all.len()]
+fn pick<T: Copy>(values: &[T], number: u8) -> T {
+    values[usize::from(number) % values.len()]
 }
 
 fn node(number: u8) -> Node {
@@ -205,11 +205,11 @@ fn job(number: u8, count: u8) -> Job {
         ..TaskGroup::default()
     };
     Job {
-        id: name(number),
+        id: job_name(number),
         namespace: "default".into(),
         node_pool: "default".into(),
         task_groups: vec![group],
-        parent_id: if number == 3 { name(0) } else { "".into() },
+        parent_id: if number == 3 { job_name(0) } else { "".into() },
         ..Job::default()
     }
 }
@@ -218,14 +218,14 @@ fn evaluation(number: u8, job: u8, status: EvaluationStatus, queued: u8) -> Eval
     Evaluation {
         id: evaluation_id(number),
         namespace: "default".into(),
-        job_id: name(job),
+        job_id: job_name(job),
         status,
         queued_allocations: [("g".into(), i64::from(queued))].into(),
         ..Evaluation::default()
     }
 }
 
-fn command(state: &State, operation: &Operation) -> Command {
+fn to_command(state: &State, operation: &Operation) -> Command {
     let default = || nomadd_model::Text::from("default");
     match operation.clone() {
         Operation::RegisterJob { job: number, count, enforce } => Command::JobRegister(JobRegister {
@@ -237,24 +237,24 @@ fn command(state: &State, operation: &Operation) -> Command {
         }),
         Operation::DeregisterJob { job, purge } => Command::JobDeregister(JobDeregister {
             namespace: default(),
-            id: name(job),
+            id: job_name(job),
             purge,
             no_shutdown_delay: purge,
             evaluation: Some(evaluation(job + 4, job, EvaluationStatus::Pending, 0)),
             ..JobDeregister::default()
         }),
         Operation::DeleteJob { job } => Command::JobDelete(JobDelete {
-            jobs: vec![JobDeletion { key: JobKey { namespace: default(), id: name(job) }, modify_index: 0 }],
+            jobs: vec![JobDeletion { key: JobKey { namespace: default(), id: job_name(job) }, modify_index: 0 }],
         }),
-        Operation::Stable { job, version } => Command::JobStability(JobStability {
+        Operation::MarkStable { job, version } => Command::JobStability(JobStability {
             namespace: default(),
-            id: name(job),
+            id: job_name(job),
             version: version.into(),
             stable: true,
         }),
         Operation::Scale { job, count } => Command::JobScale(JobScale {
             namespace: default(),
-            id: name(job),
+            id: job_name(job),
             group: "g".into(),
             count: Some(count.into()),
             ..JobScale::default()
@@ -267,42 +267,44 @@ fn command(state: &State, operation: &Operation) -> Command {
         Operation::DeregisterNode { node } => {
             Command::NodeDeregister(NodeDeregister { ids: vec![node_id(node)], evaluations: vec![] })
         }
-        Operation::Status { node, status } => Command::NodeStatus(NodeStatusSet {
+        Operation::SetNodeStatus { node, status } => Command::NodeStatus(NodeStatusSet {
             id: node_id(node),
             status: pick(NodeStatus::ALL, status),
             ..NodeStatusSet::default()
         }),
-        Operation::Eligible { node, eligible } => Command::NodeEligibility(NodeEligibilitySet {
+        Operation::SetEligibility { node, eligible } => Command::NodeEligibility(NodeEligibilitySet {
             id: node_id(node),
             eligibility: if eligible { Eligibility::Eligible } else { Eligibility::Ineligible },
             ..NodeEligibilitySet::default()
         }),
-        Operation::Drain { node, on } => Command::NodeDrain(NodeDrainSet {
+        Operation::Drain { node, enable } => Command::NodeDrain(NodeDrainSet {
             id: node_id(node),
-            strategy: on.then(DrainStrategy::default),
+            strategy: enable.then(DrainStrategy::default),
             mark_eligible: true,
             ..NodeDrainSet::default()
         }),
-        Operation::Evaluate { evaluation: number, job, status, queued } => {
+        Operation::UpsertEvaluation { evaluation: number, job, status, queued } => {
             Command::EvaluationUpsert(EvaluationUpsert {
                 evaluations: vec![evaluation(number, job, pick(EvaluationStatus::ALL, status), queued)],
             })
         }
-        Operation::Delete { evaluation, allocation } => Command::EvaluationDelete(EvaluationDelete {
+        Operation::DeleteEvaluation { evaluation, allocation } => Command::EvaluationDelete(EvaluationDelete {
             evaluations: vec![evaluation_id(evaluation)],
             allocations: vec![allocation_id(allocation)],
         }),
-        Operation::Client { allocation, status, healthy } => Command::AllocationClientUpdate(AllocationClientUpdates {
-            updates: vec![AllocationClientUpdate {
-                id: allocation_id(allocation),
-                client_status: pick(ClientStatus::ALL, status),
-                task_states: [("t".into(), TaskState::default())].into(),
-                deployment_status: Some(AllocDeploymentStatus { healthy, ..AllocDeploymentStatus::default() }),
-                ..AllocationClientUpdate::default()
-            }],
-            evaluations: vec![],
-        }),
-        Operation::Transition { allocation } => Command::AllocationDesiredTransition(AllocationDesiredTransitions {
+        Operation::ClientUpdate { allocation, status, healthy } => {
+            Command::AllocationClientUpdate(AllocationClientUpdates {
+                updates: vec![AllocationClientUpdate {
+                    id: allocation_id(allocation),
+                    client_status: pick(ClientStatus::ALL, status),
+                    task_states: [("t".into(), TaskState::default())].into(),
+                    deployment_status: Some(AllocDeploymentStatus { healthy, ..AllocDeploymentStatus::default() }),
+                    ..AllocationClientUpdate::default()
+                }],
+                evaluations: vec![],
+            })
+        }
+        Operation::Migrate { allocation } => Command::AllocationDesiredTransition(AllocationDesiredTransitions {
             transitions: vec![AllocationTransition {
                 id: allocation_id(allocation),
                 transition: DesiredTransition { migrate: Some(true), ..DesiredTransition::default() },
@@ -310,7 +312,7 @@ fn command(state: &State, operation: &Operation) -> Command {
             evaluations: vec![],
         }),
         Operation::Plan(plans) => Command::PlanResults(PlanResults {
-            plans: plans.iter().map(|plan| plan_of(state, plan)).collect(),
+            plans: plans.iter().map(|plan| to_plan(state, plan)).collect(),
             evaluations: vec![],
         }),
         Operation::DeploymentStatus { deployment, status } => Command::DeploymentStatus(DeploymentStatusSet {
@@ -321,7 +323,7 @@ fn command(state: &State, operation: &Operation) -> Command {
             },
             ..DeploymentStatusSet::default()
         }),
-        Operation::Health { deployment, allocation, healthy } => {
+        Operation::SetHealth { deployment, allocation, healthy } => {
             let ids = vec![allocation_id(allocation)];
             let (healthy, unhealthy) = if healthy { (ids, vec![]) } else { (vec![], ids) };
             Command::DeploymentAllocHealth(DeploymentAllocHealth {
@@ -338,30 +340,30 @@ fn command(state: &State, operation: &Operation) -> Command {
     }
 }
 
-fn plan_of(state: &State, operation: &PlanSpec) -> Plan {
-    let current = state.job("default", &name(operation.job));
+fn to_plan(state: &State, spec: &PlanSpec) -> Plan {
+    let current = state.job("default", &job_name(spec.job));
     let shared = Arc::new(resources(4));
-    let placements = operation
+    let placements = spec
         .placements
         .iter()
         .enumerate()
-        .map(|(at, placement)| Placement {
+        .map(|(position, placement)| Placement {
             id: allocation_id(placement.allocation),
             node_id: node_id(placement.node),
-            index: at as u64,
+            index: position as u64,
             resources: placement.has_own_resources.then(|| Arc::new(resources(placement.size))),
             previous: if placement.previous < 12 { allocation_id(placement.previous) } else { AllocationId::NONE },
-            deployment_id: operation.deployment.map(deployment_id).unwrap_or_default(),
+            deployment_id: spec.deployment.map(deployment_id).unwrap_or_default(),
             canary: placement.size == 5,
             ..Placement::default()
         })
         .collect();
     Plan {
-        eval_id: evaluation_id(operation.job),
-        all_at_once: operation.all_at_once,
+        eval_id: evaluation_id(spec.job),
+        all_at_once: spec.all_at_once,
         namespace: "default".into(),
-        job_id: name(operation.job),
-        job_version: current.map_or(0, |job| job.version) + u64::from(operation.stale),
+        job_id: job_name(spec.job),
+        job_version: current.map_or(0, |job| job.version) + u64::from(spec.stale),
         job_create_index: current.map_or(0, |job| job.create_index),
         snapshot_index: state.index(),
         placements: vec![PlacementBatch {
@@ -370,17 +372,17 @@ fn plan_of(state: &State, operation: &PlanSpec) -> Plan {
             placements,
             ..PlacementBatch::default()
         }],
-        in_place: operation
+        in_place: spec
             .in_place
             .iter()
             .map(|(id, size)| InPlaceUpdate {
                 id: allocation_id(*id),
-                deployment_id: operation.deployment.map(deployment_id).unwrap_or_default(),
+                deployment_id: spec.deployment.map(deployment_id).unwrap_or_default(),
                 resources: (*size > 2).then(|| Arc::new(resources(*size))),
                 metrics: None,
             })
             .collect(),
-        stops: operation
+        stops: spec
             .stops
             .iter()
             .map(|(id, kind)| AllocationStop {
@@ -394,15 +396,15 @@ fn plan_of(state: &State, operation: &PlanSpec) -> Plan {
                 ..AllocationStop::default()
             })
             .collect(),
-        preemptions: operation
+        preemptions: spec
             .preemptions
             .iter()
             .map(|(id, by)| AllocationPreemption { id: allocation_id(*id), by: allocation_id(*by) })
             .collect(),
-        deployment: operation.deployment.map(|number| Deployment {
+        deployment: spec.deployment.map(|number| Deployment {
             id: deployment_id(number),
             namespace: "default".into(),
-            job_id: name(operation.job),
+            job_id: job_name(spec.job),
             job_version: current.map_or(0, |job| job.version),
             job_create_index: current.map_or(0, |job| job.create_index),
             task_groups: [(
@@ -420,24 +422,24 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_arrives_the_state_holds_together(operations in prop::collection::vec(operation(), 1..60)) {
-        let (mut state, mut twin) = (State::new(), State::new());
-        for (at, operation) in operations.iter().enumerate() {
-            let (index, now) = (10 + at as u64, Time(1_000 + at as i64));
-            let command = command(&state, operation);
+    fn any_command_sequence_keeps_the_state_consistent(operations in prop::collection::vec(operation(), 1..60)) {
+        let (mut state, mut replica) = (State::new(), State::new());
+        for (position, operation) in operations.iter().enumerate() {
+            let (index, now) = (10 + position as u64, Time(1_000 + position as i64));
+            let command = to_command(&state, operation);
             let encoded = command.encode().unwrap();
             let earlier_state = state.clone();
             let before = earlier_state.verify();
             let applied = state.apply(index, now, command);
             prop_assert_eq!(earlier_state.verify(), before, "a held snapshot changed");
-            let again = twin.apply(index, now, Command::decode(&encoded).unwrap());
-            prop_assert_eq!(&applied.response, &again.response);
-            prop_assert_eq!(&applied.changes, &again.changes);
+            let replica_applied = replica.apply(index, now, Command::decode(&encoded).unwrap());
+            prop_assert_eq!(&applied.response, &replica_applied.response);
+            prop_assert_eq!(&applied.changes, &replica_applied.changes);
             prop_assert_eq!(state.verify(), Vec::<String>::new(), "after {:?}", operation);
-            prop_assert_eq!(state.exceeded_nodes(), Vec::new(), "after {:?}", operation);
+            prop_assert_eq!(state.overcommitted_nodes(), Vec::new(), "after {:?}", operation);
             prop_assert_eq!(state.index(), index);
         }
-        prop_assert_eq!(&state, &twin);
+        prop_assert_eq!(&state, &replica);
         let mut bytes = Vec::new();
         snapshot::write(&state, &mut bytes).unwrap();
         let restored = snapshot::read(bytes.as_slice()).unwrap();
@@ -449,7 +451,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic_the_readers(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn decoders_never_panic_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = Command::decode(&bytes);
         let _ = snapshot::read(bytes.as_slice());
     }

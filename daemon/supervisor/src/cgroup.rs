@@ -15,8 +15,8 @@ use crate::spec::{CgroupOverride, Limits, TaskHandleId};
 use crate::systemd::name;
 
 pub use hierarchy::{ControllerRoot, Hierarchies};
-pub use plan::Plan;
-pub(crate) use plan::{check_cores, named, weight};
+pub use plan::CgroupPlan;
+pub(crate) use plan::{check_cores, for_override, shares_to_weight};
 
 /// A kernel controller that limits tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,23 +67,23 @@ impl fmt::Display for Controller {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Enforcement {
     missing: BTreeMap<Controller, String>,
-    disks: Disks,
+    io_weight_support: IoWeightSupport,
 }
 
 /// Whether the host's disks support I/O weights.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Disks {
+pub enum IoWeightSupport {
     /// At least one disk honours I/O weights.
     #[default]
-    Weighted,
+    Supported,
     /// No I/O scheduler on this host honours weights.
-    Unweighted,
+    Unsupported,
 }
 
 impl Enforcement {
     /// Enforces all controllers except those in `missing`, which maps each to its reason.
-    pub fn without(missing: BTreeMap<Controller, String>, disks: Disks) -> Self {
-        Self { missing, disks }
+    pub fn all_except(missing: BTreeMap<Controller, String>, io_weight_support: IoWeightSupport) -> Self {
+        Self { missing, io_weight_support }
     }
 
     /// Returns whether this controller's limits are enforced.
@@ -97,17 +97,24 @@ impl Enforcement {
     }
 
     /// Returns the `alloc status` note on a task's unenforced limits, such as `not enforced: cpuset`, if there are any.
-    pub fn note(&self, limits: &Limits) -> Option<String> {
+    pub fn unenforced_note(&self, limits: &Limits) -> Option<String> {
         let is_requested = |controller| match controller {
-            Controller::Memory => limits.hard_memory().is_some(),
+            Controller::Memory => limits.hard_memory_limit().is_some(),
             Controller::Cpu => limits.cpu_shares > 0 || limits.cpu_quota.is_some(),
             Controller::Cpuset => limits.cores.is_some(),
             Controller::Pids => limits.pids.is_some(),
             Controller::Io => limits.io_weight.is_some() || !limits.io.is_empty(),
         };
-        let mut unenforced: Vec<_> =
-            self.missing.keys().filter(|it| is_requested(**it)).map(|it| it.as_str()).collect();
-        if limits.io_weight.is_some() && self.enforces(Controller::Io) && self.disks == Disks::Unweighted {
+        let mut unenforced: Vec<_> = self
+            .missing
+            .keys()
+            .filter(|controller_key| is_requested(**controller_key))
+            .map(|controller_key| controller_key.as_str())
+            .collect();
+        if limits.io_weight.is_some()
+            && self.enforces(Controller::Io)
+            && self.io_weight_support == IoWeightSupport::Unsupported
+        {
             unenforced.push("io_weight (no disk of this host has an I/O scheduler that supports weights, such as bfq)");
         }
         if unenforced.is_empty() { None } else { Some(format!("not enforced: {}", unenforced.join(", "))) }
@@ -155,15 +162,15 @@ impl Cgroups {
         let mut hierarchies = hierarchies;
         let mut missing = BTreeMap::new();
         if let Some(root) = hierarchies.unified.clone()
-            && let Err(reason) = make_parent(&root, &parent)
+            && let Err(reason) = create_parent(&root, &parent)
         {
             hierarchies.unified = None;
-            hierarchies.unified_reason = Some(reason);
+            hierarchies.unified_unusable_reason = Some(reason);
         }
         if let Some(root) = hierarchies.cpu_accounting()
-            && make_parent(root, &parent).is_err()
+            && create_parent(root, &parent).is_err()
         {
-            hierarchies.accounting = None;
+            hierarchies.cpuacct = None;
         }
         for controller in Controller::ALL {
             if let Err(reason) = hierarchies.prepare_controller(controller, &parent) {
@@ -171,7 +178,7 @@ impl Cgroups {
                 missing.insert(controller, nomadd_text::without_errno(&reason).into_owned());
             }
         }
-        let enforcement = Enforcement::without(missing, hierarchies.disks());
+        let enforcement = Enforcement::all_except(missing, hierarchies.detect_io_weight_support());
         Self { hierarchies, parent, enforcement }
     }
 
@@ -200,14 +207,14 @@ impl Cgroups {
         id: &TaskHandleId,
         limits: &Limits,
         cgroup_override: Option<&CgroupOverride>,
-    ) -> Result<Plan, CgroupError> {
+    ) -> Result<CgroupPlan, CgroupError> {
         if let Some(cgroup_override) = cgroup_override {
-            return named(&self.hierarchies, cgroup_override);
+            return for_override(&self.hierarchies, cgroup_override);
         }
         for root in self.hierarchies.roots() {
             let directory = root.join(&self.parent);
             if !directory.is_dir() {
-                make_parent(root, &self.parent)
+                create_parent(root, &self.parent)
                     .and_then(|()| self.reenable_controllers())
                     .map_err(|reason| CgroupError::Parent { directory, source: io::Error::other(reason) })?;
             }
@@ -216,8 +223,8 @@ impl Cgroups {
     }
 
     fn reenable_controllers(&self) -> Result<(), String> {
-        let mut used = Controller::ALL.into_iter().filter(|controller| self.enforcement.enforces(*controller));
-        used.try_for_each(|controller| self.hierarchies.prepare_controller(controller, &self.parent))
+        let mut enforced = Controller::ALL.into_iter().filter(|controller| self.enforcement.enforces(*controller));
+        enforced.try_for_each(|controller| self.hierarchies.prepare_controller(controller, &self.parent))
     }
 
     /// Returns all possible directories of a task's cgroups, whether or not they exist.
@@ -228,7 +235,7 @@ impl Cgroups {
 }
 
 /// Creates a directory below a hierarchy's root. A new v1 cpuset must copy its parent's CPUs first.
-fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
+fn create_parent(root: &Path, parent: &Path) -> Result<(), String> {
     let mut directory = root.to_owned();
     for part in parent.components() {
         let parent_directory = directory.clone();
@@ -255,14 +262,14 @@ fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
 
 /// Returns whether a process is in one of this allocation's cgroups, under either supervisor. Its environment and name
 /// are not reliable, because a process can overwrite them.
-pub fn is_of(pid: u32, allocation: &str) -> bool {
+pub fn is_in_allocation(pid: u32, allocation: &str) -> bool {
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    names_allocation(&cgroups, allocation)
+    cgroups_match_allocation(&cgroups, allocation)
 }
 
-/// Like [`is_of`], given the content of `/proc/PID/cgroup`.
-fn names_allocation(cgroups: &str, allocation: &str) -> bool {
-    let (prefix, slice) = (format!("{allocation}."), format!("-{}.slice", name::short(allocation)));
+/// Like [`is_in_allocation`], given the content of `/proc/PID/cgroup`.
+fn cgroups_match_allocation(cgroups: &str, allocation: &str) -> bool {
+    let (prefix, slice) = (format!("{allocation}."), format!("-{}.slice", name::short_id(allocation)));
     cgroups.split(['/', '\n']).any(|part| part.starts_with(&prefix) || part.ends_with(&slice))
 }
 
@@ -271,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_of_the_allocation_whose_cgroup_it_is_in() {
+    fn matches_a_process_to_its_allocation_by_cgroup() {
         let id = "0a1b2c3d-1111-2222-3333-444455556666";
         for (line, expected) in [
             ("0::/nomad.slice/0a1b2c3d-1111-2222-3333-444455556666.web", true),
@@ -280,19 +287,19 @@ mod tests {
             ("0::/system.slice/nginx.service", false),
             ("", false),
         ] {
-            assert_eq!(names_allocation(line, id), expected, "{line}");
+            assert_eq!(cgroups_match_allocation(line, id), expected, "{line}");
         }
     }
 
     #[test]
-    fn only_limits_that_a_task_has_are_noted_as_not_enforced() {
+    fn note_lists_only_unenforced_limits_that_the_task_sets() {
         let missing = [(Controller::Memory, "x".to_owned()), (Controller::Cpuset, "x".to_owned())];
-        let enforcement = Enforcement::without(BTreeMap::from(missing), Disks::Unweighted);
-        assert_eq!(enforcement.note(&Limits::default()), None);
+        let enforcement = Enforcement::all_except(BTreeMap::from(missing), IoWeightSupport::Unsupported);
+        assert_eq!(enforcement.unenforced_note(&Limits::default()), None);
         let limits = Limits { memory_bytes: Some(1), cores: Some("0".into()), cpu_shares: 5, ..Limits::default() };
-        assert_eq!(enforcement.note(&limits).as_deref(), Some("not enforced: memory, cpuset"));
+        assert_eq!(enforcement.unenforced_note(&limits).as_deref(), Some("not enforced: memory, cpuset"));
         assert!(enforcement.enforces(Controller::Pids));
-        let note = enforcement.note(&Limits { io_weight: Some(50), ..Limits::default() }).unwrap();
+        let note = enforcement.unenforced_note(&Limits { io_weight: Some(50), ..Limits::default() }).unwrap();
         assert!(note.starts_with("not enforced: io_weight (no disk"), "{note}");
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_runtime::Runtime;
 
-use crate::direct::{Config, Direct, SetupError};
+use crate::direct::{Config, DirectSupervisor, SetupError};
 use crate::process::Supervisor;
 use crate::systemd::{self, Systemd, SystemdError};
 
@@ -55,5 +55,5 @@ pub async fn choose(choice: Choice, config: &Config, runtime: Runtime) -> Result
             }
         }
     }
-    Ok(Arc::new(Direct::new(config, runtime)?))
+    Ok(Arc::new(DirectSupervisor::new(config, runtime)?))
 }

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_executor::EXIT_FILE;
-use nomadd_executor::cgroup::Found;
+use nomadd_executor::cgroup::KillOutcome;
 use nomadd_executor::record::{Record, RecordError};
-use nomadd_executor::report::{Exited, PIDS_EXHAUSTED, STUCK_PROCESSES, Started, loss_of};
+use nomadd_executor::report::{ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, StartReport, loss_from_record};
 use nomadd_executor::{cgroup, process};
 use nomadd_model::Time;
 use nomadd_runtime::{Backoff, Clock, Pool};
@@ -36,7 +36,7 @@ pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A request and its response channel. The connection adds the request ID.
 pub struct Request {
     pub record: Record,
-    pub answer: oneshot::Sender<Result<(), SignalError>>,
+    pub response_tx: oneshot::Sender<Result<(), SignalError>>,
 }
 
 /// Whether the executor is this process's child.
@@ -45,28 +45,28 @@ pub enum Parentage {
     /// It is a child, and is reaped here.
     Child,
     /// An earlier agent started it.
-    Foreign,
+    Adopted,
 }
 
 /// Reads records from a connection.
-pub struct Reader {
-    half: OwnedReadHalf,
+pub struct RecordReader {
+    read_half: OwnedReadHalf,
     buffer: Vec<u8>,
 }
 
-impl Reader {
-    pub fn new(half: OwnedReadHalf) -> Self {
-        Self { half, buffer: Vec::new() }
+impl RecordReader {
+    pub fn new(read_half: OwnedReadHalf) -> Self {
+        Self { read_half, buffer: Vec::new() }
     }
 
     /// Returns the next record, or `None` at end of file. Cancel-safe.
     pub async fn next(&mut self) -> io::Result<Option<Record>> {
         loop {
-            let taken = Record::take_frame(&mut self.buffer);
-            if let Some(record) = taken.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
+            let frame = Record::take_frame(&mut self.buffer);
+            if let Some(record) = frame.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
                 return Ok(Some(record));
             }
-            if self.half.read_buf(&mut self.buffer).await? == 0 {
+            if self.read_half.read_buf(&mut self.buffer).await? == 0 {
                 return Ok(None);
             }
         }
@@ -75,9 +75,9 @@ impl Reader {
 
 /// The connection to an executor that has reported its task as started.
 pub struct Connection {
-    pub reader: Reader,
+    pub reader: RecordReader,
     pub writer: OwnedWriteHalf,
-    pub started: Started,
+    pub start_report: StartReport,
     pub state_directory: PathBuf,
     pub parentage: Parentage,
     pub clock: Clock,
@@ -94,14 +94,14 @@ impl Connection {
     ) {
         let mut pending = BTreeMap::new();
         let mut next_id = 0_u64;
-        let mut open = true;
-        let exited = loop {
+        let mut requests_open = true;
+        let exit_report = loop {
             tokio::select! {
                 record = self.reader.next() => match record {
-                    Ok(Some(record)) if record.kind() == "exited" => break Exited::from_record(&record).ok(),
+                    Ok(Some(record)) if record.kind() == "exited" => break ExitReport::from_record(&record).ok(),
                     Ok(Some(record)) if record.kind() == "lost" => {
-                        if let Ok(lost) = loss_of(&record) {
-                            conditions.send_modify(|conditions| conditions.log_loss = lost);
+                        if let Ok(loss) = loss_from_record(&record) {
+                            conditions.send_modify(|conditions| conditions.log_loss = loss);
                         }
                     }
                     Ok(Some(record)) if record.kind() == STUCK_PROCESSES => {
@@ -113,21 +113,21 @@ impl Connection {
                     Ok(Some(record)) => dispatch_response(&record, &mut pending),
                     Ok(None) | Err(_) => break None,
                 },
-                request = requests.recv(), if open => match request {
+                request = requests.recv(), if requests_open => match request {
                     // All handles are dropped, but the executor must still be reaped.
-                    None => open = false,
-                    Some(Request { mut record, answer }) => {
+                    None => requests_open = false,
+                    Some(Request { mut record, response_tx }) => {
                         next_id += 1;
                         record.push("id", next_id);
-                        if self.writer.write_all(&record.frame()).await.is_ok() {
-                            pending.insert(next_id, answer);
+                        if self.writer.write_all(&record.encode_frame()).await.is_ok() {
+                            pending.insert(next_id, response_tx);
                         }
                     }
                 },
             }
         };
-        let status = match exited {
-            Some(exited) => exit_status(exited),
+        let status = match exit_report {
+            Some(exit_report) => exit_status(exit_report),
             None => {
                 // Cleanup may take long, and no request is served meanwhile.
                 requests.close();
@@ -137,11 +137,11 @@ impl Connection {
             }
         };
         exit.send_replace(Some(status));
-        // Pending and later requests fail with `Ended`.
+        // Pending and later requests fail with `TaskExited`.
         drop(pending);
         drop(requests);
         if self.parentage == Parentage::Child {
-            reap(self.started.executor_pid).await;
+            reap(self.start_report.executor_pid).await;
         }
     }
 
@@ -149,10 +149,10 @@ impl Connection {
     async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
         let recorded = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
-        let Some(exited) = recorded.ok().flatten() else {
-            return kill_without_executor(&self.pool, &self.clock, &self.started).await;
+        let Some(exit_report) = recorded.ok().flatten() else {
+            return kill_without_executor(&self.pool, &self.clock, &self.start_report).await;
         };
-        let mut status = exit_status(exited);
+        let mut status = exit_status(exit_report);
         if status.finished_at == Time::default() {
             status.finished_at = self.clock.now();
         }
@@ -162,31 +162,31 @@ impl Connection {
 
 fn dispatch_response(record: &Record, pending: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
     let Ok(Some(id)) = record.get("id") else { return };
-    let Some(answer) = pending.remove(&id) else { return };
+    let Some(response_tx) = pending.remove(&id) else { return };
     let result = match record.kind().as_str() {
         "ok" => Ok(()),
-        _ if record.text("ended").is_some() => Err(SignalError::Ended),
-        _ => Err(SignalError::Refused(without_errno(&record.text("message").unwrap_or_default()).into_owned())),
+        _ if record.get_text("ended").is_some() => Err(SignalError::TaskExited),
+        _ => Err(SignalError::Refused(without_errno(&record.get_text("message").unwrap_or_default()).into_owned())),
     };
     // The requester may have stopped waiting.
-    drop(answer.send(result));
+    drop(response_tx.send(result));
 }
 
 /// Waits for a child and reaps it. Returns its exit code and its signal or 0.
 pub async fn reap(pid: i32) -> Option<(i32, i32)> {
-    let descriptor = sys::process_descriptor(pid).and_then(sys::watch).ok()?;
+    let pidfd = sys::pidfd_open(pid).and_then(sys::register_async_fd).ok()?;
     loop {
-        let mut ready = descriptor.readable().await.ok()?;
+        let mut ready = pidfd.readable().await.ok()?;
         match sys::reap(pid) {
             Ok(None) => ready.clear_ready(),
-            ended => return ended.ok().flatten(),
+            result => return result.ok().flatten(),
         }
     }
 }
 
 /// Converts the executor's exit report.
-pub fn exit_status(exited: Exited) -> ExitStatus {
-    let Exited {
+pub fn exit_status(report: ExitReport) -> ExitStatus {
+    let ExitReport {
         exit_code,
         signal,
         oom_kills,
@@ -197,7 +197,7 @@ pub fn exit_status(exited: Exited) -> ExitStatus {
         log_lines_lost,
         timed_out,
         error,
-    } = exited;
+    } = report;
     ExitStatus {
         exit_code: if signal > 0 { 128 + signal } else { exit_code },
         signal,
@@ -213,8 +213,8 @@ pub fn exit_status(exited: Exited) -> ExitStatus {
 }
 
 /// Reads the exit file, if it exists.
-pub fn read_exit(state_directory: &Path) -> io::Result<Option<Exited>> {
-    read_record(&state_directory.join(EXIT_FILE), Exited::from_record)
+pub fn read_exit(state_directory: &Path) -> io::Result<Option<ExitReport>> {
+    read_record(&state_directory.join(EXIT_FILE), ExitReport::from_record)
 }
 
 /// Reads a record from a file, if it exists.
@@ -229,8 +229,8 @@ pub fn read_record<T>(path: &Path, parse: impl Fn(&Record) -> Result<T, RecordEr
 }
 
 /// Kills the processes of a task whose executor died, waits for them, and returns the task's exit status.
-pub async fn kill_without_executor(pool: &Pool, clock: &Clock, started: &Started) -> ExitStatus {
-    kill_orphans(pool, started).await;
+pub async fn kill_without_executor(pool: &Pool, clock: &Clock, report: &StartReport) -> ExitStatus {
+    kill_orphans(pool, report).await;
     ExitStatus {
         exit_code: 128 + libc::SIGKILL,
         signal: libc::SIGKILL,
@@ -242,18 +242,18 @@ pub async fn kill_without_executor(pool: &Pool, clock: &Clock, started: &Started
 
 /// Kills a dead executor's processes and waits until none remains. A process blocked in the kernel may resume writing
 /// when its disk responds, so the task must not restart before then.
-pub async fn kill_orphans(pool: &Pool, started: &Started) {
+pub async fn kill_orphans(pool: &Pool, report: &StartReport) {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
     let mut next_warning = Instant::now() + WARNING_INTERVAL;
     loop {
-        let orphans = started.clone();
-        let found = pool.run(move || kill_task(&orphans)).await.unwrap_or(Found::Some);
-        if found == Found::None {
+        let orphans = report.clone();
+        let found = pool.run(move || kill_task(&orphans)).await.unwrap_or(KillOutcome::Signalled);
+        if found == KillOutcome::NoProcesses {
             break;
         }
         if Instant::now() >= next_warning {
-            let pid = started.pid;
-            if found == Found::Others {
+            let pid = report.pid;
+            if found == KillOutcome::PermissionDenied {
                 tracing::warn!(pid, "a task left processes of another user, which the agent is not permitted to kill");
                 break;
             }
@@ -262,25 +262,25 @@ pub async fn kill_orphans(pool: &Pool, started: &Started) {
         }
         backoff.sleep().await;
     }
-    let cgroups = started.cgroups.clone();
+    let cgroups = report.cgroups.clone();
     drop(pool.run(move || cgroup::remove(&cgroups)).await);
 }
 
 /// Kills a task's cgroups and its main process (unless the PID was reused) without its executor. Reports whether any
 /// process was found.
-pub fn kill_task(started: &Started) -> Found {
-    let found = cgroup::kill(&started.cgroups);
-    if !process::is_running(started.pid, started.start_ticks) {
+pub fn kill_task(report: &StartReport) -> KillOutcome {
+    let found = cgroup::kill(&report.cgroups);
+    if !process::is_running(report.pid, report.start_ticks) {
         return found;
     }
-    drop(process::kill(-started.pid, libc::SIGKILL));
-    found.max(cgroup::kill_all(vec![started.pid]))
+    drop(process::kill(-report.pid, libc::SIGKILL));
+    found.max(cgroup::kill_all(vec![report.pid]))
 }
 
 /// Signals a task's main process without its executor.
-pub fn signal_task(started: &Started, signal: i32) {
-    if process::is_running(started.pid, started.start_ticks) {
-        drop(process::kill(started.pid, signal));
+pub fn signal_task(report: &StartReport, signal: i32) {
+    if process::is_running(report.pid, report.start_ticks) {
+        drop(process::kill(report.pid, signal));
     }
 }
 

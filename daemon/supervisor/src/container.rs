@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use nomadd_executor::CONTAINER_FILE;
 use nomadd_executor::record::Record;
-use nomadd_executor::report::Started;
-use nomadd_executor::spec::Inside;
+use nomadd_executor::report::StartReport;
+use nomadd_executor::spec::ExecTarget;
 
 pub use nomadd_executor::container::*;
 pub use nomadd_executor::seccomp;
@@ -21,7 +21,7 @@ use crate::spec::ProcessSpec;
 /// The AppArmor profile for containers that the packages install.
 pub const DEFAULT_APPARMOR_PROFILE: &str = "nomadd-default";
 
-const KIND: &str = "container";
+const RECORD_KIND: &str = "container";
 
 /// Whether the kernel has an AppArmor profile of this name.
 pub fn is_apparmor_profile_loaded(name: &str) -> bool {
@@ -38,7 +38,7 @@ pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
             _ => Ok(()),
         };
     }
-    let mut record = Record::new(KIND);
+    let mut record = Record::new(RECORD_KIND);
     record.push_bytes("cwd", spec.working_directory.as_os_str().as_bytes());
     if let Some(container) = &spec.container {
         container.push_to(&mut record);
@@ -50,16 +50,19 @@ pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
 
 /// Reads a running task's private namespaces and its working directory inside them. Returns `None` if it uses the
 /// host's.
-pub(crate) fn read_namespaces(started: &Started, state_directory: &Path) -> io::Result<Option<(Inside, PathBuf)>> {
+pub(crate) fn read_namespaces(
+    report: &StartReport,
+    state_directory: &Path,
+) -> io::Result<Option<(ExecTarget, PathBuf)>> {
     let bytes = match fs::read(state_directory.join(CONTAINER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,
     };
-    let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-    let record = Record::decode(&bytes).map_err(unreadable)?;
-    let container = ContainerSpec::from_record(&record).map_err(unreadable)?;
-    let directory = record.bytes("cwd").unwrap_or(b"/").to_vec();
-    let Started { pid, start_ticks, .. } = started;
-    let inside = Inside { pid: *pid, start_ticks: *start_ticks, container: container.map(Box::new) };
-    Ok(Some((inside, OsString::from_vec(directory).into())))
+    let invalid_data = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+    let record = Record::decode(&bytes).map_err(invalid_data)?;
+    let container = ContainerSpec::from_record(&record).map_err(invalid_data)?;
+    let directory = record.get_bytes("cwd").unwrap_or(b"/").to_vec();
+    let StartReport { pid, start_ticks, .. } = report;
+    let target = ExecTarget { pid: *pid, start_ticks: *start_ticks, container: container.map(Box::new) };
+    Ok(Some((target, OsString::from_vec(directory).into())))
 }

@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nomadd_executor::spec::{Cgroup, Owner};
+use nomadd_executor::spec::{Cgroup, CgroupOwner};
 use nomadd_runtime::{Runtime, TaskKind};
 
-use crate::cgroup::{Cgroups, Controller, Enforcement, Hierarchies, Plan};
+use crate::cgroup::{CgroupPlan, Cgroups, Controller, Enforcement, Hierarchies};
 use crate::connection::{self, Parentage};
 use crate::executor_manager::{self, ExecutorManager};
-use crate::process::{AdoptError, Adopted, Handle, LossReason, Supervisor};
+use crate::process::{AdoptError, AdoptOutcome, Handle, LossReason, Supervisor};
 use crate::spec::{ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::sys;
@@ -33,15 +33,15 @@ pub struct Config {
     /// The default resource limits of tasks: the agent's original limits, if it has raised its own.
     pub rlimits: Vec<Rlimit>,
     /// Whether task output is copied to the systemd journal.
-    pub journal: Journal,
+    pub journal: JournalMode,
 }
 
 /// Whether task output is copied to the systemd journal. The log files are authoritative either way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Journal {
+pub enum JournalMode {
     /// Copy output on hosts that have a journal.
     #[default]
-    Copied,
+    FilesAndJournal,
     /// Write only the log files.
     FilesOnly,
 }
@@ -52,7 +52,7 @@ impl Default for Config {
             cgroup_parent: "nomad.slice".to_owned(),
             executor: None,
             rlimits: Vec::new(),
-            journal: Journal::default(),
+            journal: JournalMode::default(),
         }
     }
 }
@@ -61,7 +61,7 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// The executor's binary is missing.
-    #[error("{}; set NOMADD_EXECUTOR to use another path", nomadd_runtime::program::missing("nomadd-executor", .0))]
+    #[error("{}; set NOMADD_EXECUTOR to use another path", nomadd_runtime::helper_binary::not_found_message("nomadd-executor", .0))]
     NoExecutor(Vec<PathBuf>),
     /// The boot ID cannot be read.
     #[error("cannot read /proc/sys/kernel/random/boot_id")]
@@ -69,7 +69,7 @@ pub enum SetupError {
 }
 
 /// The direct supervisor. Share it through an `Arc`.
-pub struct Direct {
+pub struct DirectSupervisor {
     executors: ExecutorManager,
     cgroups: Cgroups,
     /// The process limit of tasks that set none.
@@ -85,11 +85,11 @@ fn default_pids_limit() -> Option<u64> {
     kernel_limit.map(|kernel_limit| (kernel_limit * PERCENT / 100).max(1))
 }
 
-impl Direct {
+impl DirectSupervisor {
     /// Finds the executor and prepares the parent cgroups.
     pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
         let executors = ExecutorManager::new(config, runtime)?;
-        let cgroups = Cgroups::prepare(Hierarchies::detect(), &parent(config));
+        let cgroups = Cgroups::prepare(Hierarchies::detect(), &resolve_parent_cgroup(config));
         for (controller, reason) in cgroups.enforcement().missing() {
             tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
         }
@@ -106,42 +106,46 @@ impl Direct {
         self.cgroups.parent()
     }
 
-    async fn start_in(&self, plan: Plan, spec: ProcessSpec) -> Result<Handle, StartError> {
+    async fn start_in_cgroups(&self, plan: CgroupPlan, spec: ProcessSpec) -> Result<Handle, StartError> {
         let (executor, host_info) = (self.executors.executor.clone(), self.executors.host_info());
         let blocking = self.executors.pool.run(move || {
-            let frame = ExecutorManager::frame(host_info, executor_manager::Cgroups { own: plan, unit: None }, &spec)?;
-            spawn(&executor, &spec).map(|(pid, socket)| (pid, socket, frame, spec))
+            let frame = ExecutorManager::prepare_spec_frame(
+                host_info,
+                executor_manager::TaskCgroups { plan, unit: None },
+                &spec,
+            )?;
+            spawn_executor(&executor, &spec).map(|(pid, socket)| (pid, socket, frame, spec))
         });
         let (executor_pid, socket, frame, spec) = blocking.await.map_err(|_| StartError::ShuttingDown)??;
         match self.executors.send_spec(socket, &frame, &spec, Parentage::Child).await {
             Ok(Some(handle)) => Ok(handle),
-            failed => {
+            failure => {
                 let tasks = &self.executors.runtime.tasks;
                 tasks.spawn(TaskKind::Supervision, async move { connection::reap(executor_pid).await });
-                Err(failed.err().unwrap_or_else(|| self.executors.unexpected_exit()))
+                Err(failure.err().unwrap_or_else(|| self.executors.unexpected_exit_error()))
             }
         }
     }
 }
 
 #[async_trait]
-impl Supervisor for Direct {
+impl Supervisor for DirectSupervisor {
     async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
         self.executors.add_default_rlimits(&mut spec);
         if spec.cgroup_override.is_none() && self.cgroups.enforcement().enforces(Controller::Pids) {
             spec.limits.pids = spec.limits.pids.or(self.default_pids_limit);
         }
         let plan = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
-        let started = self.start_in(plan.clone(), spec).await;
-        if started.is_err() {
-            self.executors.discard(plan).await;
+        let result = self.start_in_cgroups(plan.clone(), spec).await;
+        if result.is_err() {
+            self.executors.remove_planned_cgroups(plan).await;
         }
-        started
+        result
     }
 
-    async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError> {
+    async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<AdoptOutcome, AdoptError> {
         let adopted = self.executors.adopt(state_directory).await?;
-        if matches!(adopted, Adopted::Lost(LossReason::NeverStarted)) {
+        if matches!(adopted, AdoptOutcome::Lost(LossReason::NeverStarted)) {
             self.remove_leftovers(id, state_directory).await;
         }
         Ok(adopted)
@@ -152,10 +156,10 @@ impl Supervisor for Direct {
     }
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
-        self.executors.end(state_directory).await;
-        let task_cgroup = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
+        self.executors.kill_task(state_directory).await;
+        let task_cgroup = |directory| Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() };
         let cgroups: Vec<_> = self.cgroups.directories(id).into_iter().map(task_cgroup).collect();
-        self.executors.remove(id, cgroups, state_directory).await;
+        self.executors.remove_task_state(id, cgroups, state_directory).await;
     }
 
     fn enforcement(&self) -> &Enforcement {
@@ -164,10 +168,10 @@ impl Supervisor for Direct {
 }
 
 /// Returns the tasks' parent cgroup. A non-root agent may use its own delegated cgroup.
-fn parent(config: &Config) -> String {
+fn resolve_parent_cgroup(config: &Config) -> String {
     let text = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match text.lines().find_map(|line| line.strip_prefix("0::/")) {
-        Some(agent_cgroup) if sys::user_id() != 0 => {
+        Some(agent_cgroup) if sys::effective_uid() != 0 => {
             format!("{agent_cgroup}/{}", config.cgroup_parent.trim_matches('/'))
         }
         _ => config.cgroup_parent.clone(),
@@ -175,10 +179,10 @@ fn parent(config: &Config) -> String {
 }
 
 /// The blocking part of a start: spawns the executor as a child process.
-fn spawn(executor: &Path, spec: &ProcessSpec) -> Result<(i32, StdStream), StartError> {
-    let failed = |source| StartError::Executor { executor: executor.to_owned(), source };
-    let (agent_socket, executor_socket) = executor_manager::control_sockets().map_err(failed)?;
+fn spawn_executor(executor: &Path, spec: &ProcessSpec) -> Result<(i32, StdStream), StartError> {
+    let spawn_error = |source| StartError::Executor { executor: executor.to_owned(), source };
+    let (agent_socket, executor_socket) = executor_manager::control_sockets().map_err(spawn_error)?;
     let arguments = [executor_manager::executor_name(spec), &spec.id.to_string()];
-    let pid = sys::spawn(executor, &arguments, &[None, None, None, Some(&executor_socket)]).map_err(failed)?;
+    let pid = sys::spawn(executor, &arguments, &[None, None, None, Some(&executor_socket)]).map_err(spawn_error)?;
     Ok((pid, agent_socket))
 }

@@ -6,9 +6,9 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 /// Returns the major and minor number of the disk behind a device or a path's file system.
-pub fn disk_of(path: &Path) -> io::Result<(u32, u32)> {
-    let found = fs::metadata(path)?;
-    let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
+pub fn disk_for_path(path: &Path) -> io::Result<(u32, u32)> {
+    let metadata = fs::metadata(path)?;
+    let device = if metadata.file_type().is_block_device() { metadata.rdev() } else { metadata.dev() };
     let (major, minor) = (libc::major(device), libc::minor(device));
     if major == 0 {
         return Err(io::Error::other("its file system is in memory, or on several devices"));
@@ -30,20 +30,21 @@ mod tests {
 
     #[test]
     fn an_in_memory_file_system_has_no_disk() {
-        assert!(disk_of(Path::new("/proc")).is_err());
-        assert!(disk_of(Path::new("/no/such")).is_err());
+        assert!(disk_for_path(Path::new("/proc")).is_err());
+        assert!(disk_for_path(Path::new("/no/such")).is_err());
     }
 
     #[test]
     fn a_partition_counts_as_its_disk() {
         for entry in fs::read_dir("/sys/dev/block").into_iter().flatten().flatten() {
-            let (part, device) = (entry.path(), fs::read_to_string(entry.path().join("uevent")).unwrap_or_default());
+            let (sysfs_entry, device) =
+                (entry.path(), fs::read_to_string(entry.path().join("uevent")).unwrap_or_default());
             let name = device.lines().find_map(|line| line.strip_prefix("DEVNAME=")).unwrap_or_default();
             let device = Path::new("/dev").join(name);
-            if !part.join("partition").exists() || !device.exists() {
+            if !sysfs_entry.join("partition").exists() || !device.exists() {
                 continue;
             }
-            let (major, minor) = disk_of(&device).unwrap();
+            let (major, minor) = disk_for_path(&device).unwrap();
             assert!(!Path::new(&format!("/sys/dev/block/{major}:{minor}/partition")).exists(), "{}", device.display());
         }
     }

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use nomadd_executor::SEALED_NAME;
 use nomadd_executor::record::Record;
-use nomadd_executor::report::{Failed, Stage, Started};
-use nomadd_executor::spec::{Command, ExecSpec, Inside, Terminal};
+use nomadd_executor::report::{Stage, StartFailure, StartReport};
+use nomadd_executor::spec::{Command, ExecSpec, ExecTarget, Terminal};
 use nomadd_runtime::{Pool, Runtime, TaskKind};
 use tokio::net::unix::pipe;
 use tokio::sync::{oneshot, watch};
@@ -23,7 +23,7 @@ use crate::program::{self, ProgramError};
 use crate::users::{self, User, UserError};
 use crate::{connection, container, sys, usage};
 
-pub use session::{ExecControl, ExecExit, ExecSession, Input, Output};
+pub use session::{ExecControl, ExecExit, ExecInput, ExecOutput, ExecSession};
 
 /// A command to run in a task.
 #[derive(Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct TerminalSize {
 pub enum ExecError {
     /// The task has exited.
     #[error("the task has ended")]
-    Ended,
+    TaskExited,
     /// The driver has no processes.
     #[error("the task's driver does not support exec")]
     Unsupported,
@@ -72,10 +72,10 @@ pub enum ExecError {
     #[error(transparent)]
     User(#[from] UserError),
     /// A step of the start failed.
-    #[error("cannot start the command: {what}")]
+    #[error("cannot start the command: {step}")]
     Start {
         /// The step.
-        what: String,
+        step: String,
         /// The underlying error.
         #[source]
         source: io::Error,
@@ -85,82 +85,89 @@ pub enum ExecError {
     ShuttingDown,
 }
 
-fn failed(what: &str) -> impl Fn(io::Error) -> ExecError + '_ {
-    move |source| ExecError::Start { what: what.to_owned(), source }
+fn start_error(step: &str) -> impl Fn(io::Error) -> ExecError + '_ {
+    move |source| ExecError::Start { step: step.to_owned(), source }
 }
 
 /// The caller's ends of the streams.
-enum Streams {
+enum CallerStreams {
     Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
     Terminal(OwnedFd),
 }
 
 /// The task in which a command runs.
-pub(crate) struct Task {
+pub(crate) struct TargetTask {
     /// The cgroups that the command joins.
     pub cgroups: Vec<PathBuf>,
     /// Its process.
-    pub started: Started,
+    pub start_report: StartReport,
     /// Its executor's directory.
-    pub state: PathBuf,
+    pub state_directory: PathBuf,
 }
 
-struct Spawned {
+struct SpawnedHelper {
     /// The helper, a child of this process.
-    pid: i32,
+    helper_pid: i32,
     /// The leader of the command's process group.
-    command: i32,
-    streams: Streams,
+    command_pid: i32,
+    streams: CallerStreams,
 }
 
 /// Starts the command; resolves when it runs.
 pub(crate) async fn start(
     helper: PathBuf,
-    task: Task,
+    task: TargetTask,
     request: ExecRequest,
     runtime: &Runtime,
     pool: &Pool,
 ) -> Result<ExecSession, ExecError> {
-    let (answer, started) = oneshot::channel();
+    let (session_tx, session_rx) = oneshot::channel();
     let pool = pool.clone();
     // This task always reaps the helper, even if the start is cancelled or the session is dropped.
     runtime.tasks.spawn(TaskKind::Request, async move {
-        let spawned = pool.run(move || spawn(&helper, task, &request)).await;
-        let Spawned { pid, command, streams } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {
+        let spawned = pool.run(move || spawn_helper(&helper, task, &request)).await;
+        let SpawnedHelper { helper_pid, command_pid, streams } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {
             Ok(spawned) => spawned,
-            Err(error) => return drop(answer.send(Err(error))),
+            Err(error) => return drop(session_tx.send(Err(error))),
         };
-        let (exit, ended) = watch::channel(None);
+        let (exit_tx, exit_rx) = watch::channel(None);
         // If the caller is gone, the session is dropped here, which kills the command.
-        drop(answer.send(session_of(command, streams, ended)));
-        let (exit_code, signal) = connection::reap(pid).await.unwrap_or((-1, 0));
+        drop(session_tx.send(build_session(command_pid, streams, exit_rx)));
+        let (exit_code, signal) = connection::reap(helper_pid).await.unwrap_or((-1, 0));
         let exit_code = if signal > 0 { 128 + signal } else { exit_code };
-        exit.send_replace(Some(ExecExit { exit_code, signal }));
+        exit_tx.send_replace(Some(ExecExit { exit_code, signal }));
     });
-    started.await.unwrap_or(Err(ExecError::ShuttingDown))
+    session_rx.await.unwrap_or(Err(ExecError::ShuttingDown))
 }
 
 /// Builds the session for a running command.
-fn session_of(pid: i32, streams: Streams, ended: watch::Receiver<Option<ExecExit>>) -> Result<ExecSession, ExecError> {
+fn build_session(
+    pid: i32,
+    streams: CallerStreams,
+    exit_rx: watch::Receiver<Option<ExecExit>>,
+) -> Result<ExecSession, ExecError> {
     match streams {
-        Streams::Pipes { stdin, stdout, stderr } => {
-            let pipe = failed("pipe");
+        CallerStreams::Pipes { stdin, stdout, stderr } => {
+            let pipe = start_error("pipe");
             let stdin = pipe::Sender::from_owned_fd(stdin).map_err(&pipe)?;
             let stdout = pipe::Receiver::from_owned_fd(stdout).map_err(&pipe)?;
             let stderr = pipe::Receiver::from_owned_fd(stderr).map_err(&pipe)?;
-            Ok(ExecSession::piped(pid, ended, stdin, stdout, stderr))
+            Ok(ExecSession::with_pipes(pid, exit_rx, stdin, stdout, stderr))
         }
-        Streams::Terminal(master) => ExecSession::with_terminal(pid, ended, master).map_err(failed("terminal")),
+        CallerStreams::Terminal(master) => {
+            ExecSession::with_terminal(pid, exit_rx, master).map_err(start_error("terminal"))
+        }
     }
 }
 
 /// The blocking part of a start: resolves the command, spawns the helper, and waits for its exec or its error.
-fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, ExecError> {
+fn spawn_helper(helper: &Path, task: TargetTask, request: &ExecRequest) -> Result<SpawnedHelper, ExecError> {
     let ExecRequest { argv, terminal, env, working_directory, user } = request;
-    let Task { cgroups, started, state } = task;
-    let found = container::read_namespaces(&started, &state).map_err(failed("look up the task's namespaces"))?;
-    let (inside, directory) = found.unzip();
-    let is_container = inside.as_ref().is_some_and(|inside| inside.container.is_some());
+    let TargetTask { cgroups, start_report, state_directory } = task;
+    let namespaces = container::read_namespaces(&start_report, &state_directory)
+        .map_err(start_error("look up the task's namespaces"))?;
+    let (target, directory) = namespaces.unzip();
+    let is_container = target.as_ref().is_some_and(|target| target.container.is_some());
     let command = argv.first().map(String::as_str).unwrap_or_default();
     // In a container, the helper looks up the program after entering, and the user is the container's.
     let (program, user) = if is_container {
@@ -171,14 +178,16 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
     };
     let mut env = env.clone();
     for (name, value) in
-        user.clone().or_else(|| host_user_of(inside.as_ref()?, request)).iter().flat_map(User::login_variables)
+        user.clone().or_else(|| lookup_host_user(target.as_ref()?, request)).iter().flat_map(User::login_variables)
     {
         env.entry(name.to_owned()).or_insert(value);
     }
-    let user = user.filter(|user| sys::user_id() == 0 || user.uid != sys::user_id()).map(|user| user.credentials());
-    let container = inside.as_ref().and_then(|inside| inside.container.as_ref());
+    let user = user
+        .filter(|user| sys::effective_uid() == 0 || user.uid != sys::effective_uid())
+        .map(|user| user.credentials());
+    let container = target.as_ref().and_then(|target| target.container.as_ref());
     let uid = container.map(|container| container.user.uid).or(user.as_ref().map(|user| user.uid));
-    let files = sys::exec_nofile_limit(started.pid);
+    let nofile_limit = sys::exec_nofile_limit(start_report.pid);
     let spec = ExecSpec {
         command: Command {
             program,
@@ -188,57 +197,58 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
             user,
             oom_score_adj: 0,
             umask: 0o022,
-            rlimits: files.iter().map(|limit| (limit.number, limit.soft, limit.hard)).collect(),
+            rlimits: nofile_limit.iter().map(|limit| (limit.resource, limit.soft, limit.hard)).collect(),
             // In a container, the helper joins the network namespace along with the others.
-            network: if is_container { None } else { network_of(started.pid) },
+            network: if is_container { None } else { network_namespace_path(start_report.pid) },
             nice: 0,
         },
-        inside,
+        target,
         cgroups,
         terminal: if terminal.is_some() { Terminal::Pty } else { Terminal::None },
     };
-    let (agent_socket, helper_socket) = StdStream::pair().map_err(failed("control socket"))?;
+    let (agent_socket, helper_socket) = StdStream::pair().map_err(start_error("control socket"))?;
     // The task could stop the helper once it has joined, so the wait needs a timeout.
-    agent_socket.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(failed("control socket"))?;
+    agent_socket.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(start_error("control socket"))?;
     let helper_socket = OwnedFd::from(helper_socket);
     let arguments = [if is_container { SEALED_NAME } else { "nomadd-executor" }, "exec"];
     let (pid, streams) = match terminal {
         Some(TerminalSize { rows, columns }) => {
-            let (master, slave) = sys::open_terminal(*rows, *columns, started.pid).map_err(failed("terminal"))?;
+            let (master, slave) =
+                sys::open_terminal(*rows, *columns, start_report.pid).map_err(start_error("terminal"))?;
             if let Some(uid) = uid {
-                sys::chown_terminal(&slave, uid).map_err(failed("terminal's owner"))?;
+                sys::chown_terminal(&slave, uid).map_err(start_error("terminal's owner"))?;
             }
             let descriptors = [Some(&slave), Some(&slave), Some(&slave), Some(&helper_socket)];
-            let pid = sys::spawn(helper, &arguments, &descriptors).map_err(failed("helper"))?;
-            (pid, Streams::Terminal(master))
+            let pid = sys::spawn(helper, &arguments, &descriptors).map_err(start_error("helper"))?;
+            (pid, CallerStreams::Terminal(master))
         }
         None => {
-            let pipe = || io::pipe().map_err(failed("pipe"));
+            let pipe = || io::pipe().map_err(start_error("pipe"));
             let ((in_read, in_write), (out_read, out_write), (err_read, err_write)) = (pipe()?, pipe()?, pipe()?);
             let (stdin, stdout, stderr) = (in_read.into(), out_write.into(), err_write.into());
             let descriptors = [Some(&stdin), Some(&stdout), Some(&stderr), Some(&helper_socket)];
-            let pid = sys::spawn(helper, &arguments, &descriptors).map_err(failed("helper"))?;
-            (pid, Streams::Pipes { stdin: in_write.into(), stdout: out_read.into(), stderr: err_read.into() })
+            let pid = sys::spawn(helper, &arguments, &descriptors).map_err(start_error("helper"))?;
+            (pid, CallerStreams::Pipes { stdin: in_write.into(), stdout: out_read.into(), stderr: err_read.into() })
         }
     };
     drop(helper_socket);
-    let sent = spec.to_record().send(&agent_socket);
+    let send_result = spec.to_record().send(&agent_socket);
     let response = Record::receive(&agent_socket);
-    match (sent, response) {
+    match (send_result, response) {
         // Exec closed the helper's end of the socket, so the command is running.
         (Ok(()), Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             // With private namespaces the command is the helper's child, and its descendants can outlive the helper.
-            let child = spec.inside.as_ref().and_then(|_| usage::process_tree(pid).get(1).copied());
-            Ok(Spawned { pid, command: child.unwrap_or(pid), streams })
+            let child = spec.target.as_ref().and_then(|_| usage::process_tree(pid).get(1).copied());
+            Ok(SpawnedHelper { helper_pid: pid, command_pid: child.unwrap_or(pid), streams })
         }
         (_, Ok(record)) => {
             drop(sys::wait(pid));
-            Err(from_report(&record, spec.command.program))
+            Err(error_from_report(&record, spec.command.program))
         }
         (Err(error), _) | (_, Err(error)) => {
             drop(nomadd_executor::process::kill(pid, libc::SIGKILL));
             drop(sys::wait(pid));
-            Err(failed("helper")(error))
+            Err(start_error("helper")(error))
         }
     }
 }
@@ -246,35 +256,35 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
 /// Looks up the user of an exec or java task, whose root is its task directory and whose users are the host's.
 ///
 /// Returns `None` for a container of an image, which has its own user database.
-fn host_user_of(inside: &Inside, request: &ExecRequest) -> Option<User> {
-    let container = inside.container.as_ref().filter(|container| container.root == request.working_directory)?;
+fn lookup_host_user(target: &ExecTarget, request: &ExecRequest) -> Option<User> {
+    let container = target.container.as_ref().filter(|container| container.root == request.working_directory)?;
     let by_id = || format!("{}:{}", container.user.uid, container.user.gid);
     users::lookup(&request.user.clone().unwrap_or_else(by_id)).ok()
 }
 
 /// Returns a process's network namespace if it differs from the agent's.
-fn network_of(pid: i32) -> Option<PathBuf> {
+fn network_namespace_path(pid: i32) -> Option<PathBuf> {
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
     let (task_namespace, agent_namespace) =
         (std::fs::read_link(&path).ok()?, std::fs::read_link("/proc/self/ns/net").ok()?);
     (task_namespace != agent_namespace).then_some(path)
 }
 
-fn from_report(record: &Record, program: PathBuf) -> ExecError {
-    let Ok(Failed { stage, errno, what }) = Failed::from_record(record) else {
-        return failed("helper")(io::ErrorKind::InvalidData.into());
+fn error_from_report(record: &Record, program: PathBuf) -> ExecError {
+    let Ok(StartFailure { stage, errno, context: step }) = StartFailure::from_record(record) else {
+        return start_error("helper")(io::ErrorKind::InvalidData.into());
     };
     if stage == Stage::Program {
-        return ExecError::Program(ProgramError::Inside(what));
+        return ExecError::Program(ProgramError::InContainer(step));
     }
-    let what = match stage {
+    let step = match stage {
         Stage::Exec => format!("cannot execute {}", program.display()),
-        Stage::Container => format!("cannot {what}"),
-        Stage::Rlimit => format!("cannot set {what}"),
-        Stage::WorkingDirectory => format!("cannot enter {what}"),
-        Stage::Cgroup => format!("cannot join the task's cgroup through {what}"),
-        Stage::Network => format!("cannot join the task's network {what}"),
-        _ => what,
+        Stage::Container => format!("cannot {step}"),
+        Stage::Rlimit => format!("cannot set {step}"),
+        Stage::WorkingDirectory => format!("cannot enter {step}"),
+        Stage::Cgroup => format!("cannot join the task's cgroup through {step}"),
+        Stage::Network => format!("cannot join the task's network {step}"),
+        _ => step,
     };
-    ExecError::Start { what, source: crate::start::reported_error(errno) }
+    ExecError::Start { step, source: crate::start::error_from_errno(errno) }
 }

@@ -13,7 +13,7 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nomadd_executor::report::{Failed, Stage, Started};
+use nomadd_executor::report::{Stage, StartFailure, StartReport};
 use nomadd_executor::spec::{Cgroup, CgroupCreator, Command, JournalSpec, LogFiles, TaskSpec, UnitSpec};
 use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, SEALED_NAME, STATE_FILE, cgroup, process};
 use nomadd_runtime::{Backoff, Pool, Runtime, TaskKind};
@@ -23,11 +23,11 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cgroup::Plan;
-use crate::connection::{self, Connection, Parentage, RESPONSE_TIMEOUT, Reader, Request, WARNING_INTERVAL};
-use crate::direct::{Config, Journal, SetupError};
-use crate::handle::Running;
-use crate::process::{AdoptError, Adopted, ExitStatus, Handle, LossReason, TaskConditions};
+use crate::cgroup::CgroupPlan;
+use crate::connection::{self, Connection, Parentage, RESPONSE_TIMEOUT, RecordReader, Request, WARNING_INTERVAL};
+use crate::direct::{Config, JournalMode, SetupError};
+use crate::handle::ExecutorProcess;
+use crate::process::{AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, TaskConditions};
 use crate::spec::{self, ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::{container, locate, sys, users};
@@ -52,39 +52,39 @@ pub struct ExecutorManager {
     /// The executor's binary.
     pub executor: PathBuf,
     boot_id: String,
-    journal: Journal,
+    journal: JournalMode,
     rlimits: Vec<Rlimit>,
     /// The clock, random seeds and async task registry.
     pub runtime: Runtime,
     /// A pool separate from the runtime's, so that starts do not wait for the scheduler.
     pub pool: Pool,
     /// A separate pool for exec sessions, so that one blocked on an unresponsive directory does not delay task starts.
-    execs: Pool,
+    exec_pool: Pool,
 }
 
 /// Host information that every executor receives.
 pub struct HostInfo {
     executor: PathBuf,
     boot_id: String,
-    journal: Journal,
+    journal: JournalMode,
 }
 
 /// The task's cgroups, grouped by their creator.
-pub struct Cgroups {
+pub struct TaskCgroups {
     /// The cgroups that the agent creates or the job names.
-    pub own: Plan,
+    pub plan: CgroupPlan,
     /// The executor's systemd unit.
     pub unit: Option<UnitSpec>,
 }
 
 /// The result of probing a state directory.
-pub enum Probe {
+pub enum ProbeResult {
     /// The task is running.
     Running(Handle),
     /// It has exited.
-    Ended(ExitStatus),
+    Exited(ExitStatus),
     /// It was started, and its executor does not respond.
-    Unresponsive(Started),
+    Unresponsive(StartReport),
     /// It was never started.
     NotStarted,
 }
@@ -92,35 +92,39 @@ pub enum Probe {
 impl ExecutorManager {
     /// Finds the executor.
     pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
-        let executor = locate::find(config.executor.as_deref()).map_err(SetupError::NoExecutor)?;
-        if let Err(places) = locate::launcher(&executor) {
-            let reason = nomadd_runtime::program::missing(LAUNCHER_NAME, &places);
+        let executor = locate::find_executor(config.executor.as_deref()).map_err(SetupError::NoExecutor)?;
+        if let Err(searched) = locate::find_launcher(&executor) {
+            let reason = nomadd_runtime::helper_binary::not_found_message(LAUNCHER_NAME, &searched);
             tracing::warn!("containers, the exec and java drivers and volumes will not work: {reason}");
         }
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(SetupError::BootId)?;
         let (boot_id, rlimits) = (boot_id.trim().to_owned(), config.rlimits.clone());
-        let (pool, execs) = (Pool::threads(START_THREADS), Pool::threads(EXEC_THREADS));
-        Ok(Self { executor, boot_id, journal: config.journal, rlimits, runtime, pool, execs })
+        let (pool, exec_pool) = (Pool::with_threads(START_THREADS), Pool::with_threads(EXEC_THREADS));
+        Ok(Self { executor, boot_id, journal: config.journal, rlimits, runtime, pool, exec_pool })
     }
 
     /// Adds the resource limits that the task did not set itself.
     pub fn add_default_rlimits(&self, spec: &mut ProcessSpec) {
-        let set: BTreeSet<u32> = spec.rlimits.iter().map(|limit| limit.number).collect();
-        spec.rlimits.extend(self.rlimits.iter().filter(|limit| !set.contains(&limit.number)));
+        let configured: BTreeSet<u32> = spec.rlimits.iter().map(|limit| limit.resource).collect();
+        spec.rlimits.extend(self.rlimits.iter().filter(|limit| !configured.contains(&limit.resource)));
     }
 
     /// Encodes the executor's specification as a frame, and creates the state directory and the task's own cgroups.
     /// Blocking.
-    pub fn frame(host_info: HostInfo, cgroups: Cgroups, spec: &ProcessSpec) -> Result<Vec<u8>, StartError> {
+    pub fn prepare_spec_frame(
+        host_info: HostInfo,
+        cgroups: TaskCgroups,
+        spec: &ProcessSpec,
+    ) -> Result<Vec<u8>, StartError> {
         if spec.container.is_some() || !spec.mounts.is_empty() {
-            locate::launcher(&host_info.executor).map_err(StartError::NoLauncher)?;
+            locate::find_launcher(&host_info.executor).map_err(StartError::NoLauncher)?;
         }
         let user = spec.user.as_deref().map(users::lookup).transpose()?;
         // An agent that is not root may still name its own user.
-        let user = user.filter(|user| sys::user_id() == 0 || user.uid != sys::user_id());
-        let state = |source| StartError::State { directory: spec.state_directory.clone(), source };
-        DirBuilder::new().recursive(true).mode(0o700).create(&spec.state_directory).map_err(state)?;
-        container::persist(spec).map_err(state)?;
+        let user = user.filter(|user| sys::effective_uid() == 0 || user.uid != sys::effective_uid());
+        let state_error = |source| StartError::State { directory: spec.state_directory.clone(), source };
+        DirBuilder::new().recursive(true).mode(0o700).create(&spec.state_directory).map_err(state_error)?;
+        container::persist(spec).map_err(state_error)?;
         let logs = if spec.log.disabled {
             None
         } else {
@@ -131,13 +135,13 @@ impl ExecutorManager {
                 max_file_size: spec.log.max_file_size_bytes,
             })
         };
-        let journal = (host_info.journal == Journal::Copied).then(|| JournalSpec {
+        let journal = (host_info.journal == JournalMode::FilesAndJournal).then(|| JournalSpec {
             socket: JOURNAL_SOCKET.into(),
-            identifier: spec::one_line(&spec.id.task),
+            identifier: spec::to_single_line(&spec.id.task),
             // A unit sets these fields itself, also for messages that the task sends to the journal directly.
-            fields: if cgroups.unit.is_some() { Vec::new() } else { spec.labels.fields(&spec.id) },
+            fields: if cgroups.unit.is_some() { Vec::new() } else { spec.labels.journal_fields(&spec.id) },
         });
-        cgroups.own.create(&spec.limits)?;
+        cgroups.plan.create(&spec.limits)?;
         let task = TaskSpec {
             state_directory: spec.state_directory.clone(),
             command: Command {
@@ -148,14 +152,14 @@ impl ExecutorManager {
                 user: user.map(|user| user.credentials()),
                 oom_score_adj: spec.oom_score_adj,
                 umask: spec.umask,
-                rlimits: spec.rlimits.iter().map(|limit| (limit.number, limit.soft, limit.hard)).collect(),
+                rlimits: spec.rlimits.iter().map(|limit| (limit.resource, limit.soft, limit.hard)).collect(),
                 network: spec.network.clone(),
                 nice: spec.limits.nice,
             },
             container: spec.container.clone(),
             mounts: spec.mounts.clone(),
-            cgroups: cgroups.own.cgroups,
-            cgroup_creator: CgroupCreator::Daemon,
+            cgroups: cgroups.plan.cgroups,
+            cgroup_creator: CgroupCreator::Agent,
             unit: cgroups.unit,
             logs,
             journal,
@@ -163,7 +167,7 @@ impl ExecutorManager {
             kill_timeout_ms: u64::try_from(spec.kill_timeout.as_millis()).unwrap_or(u64::MAX),
             boot_id: host_info.boot_id,
         };
-        Ok(task.to_record().frame())
+        Ok(task.to_record().encode_frame())
     }
 
     /// Returns the host information for executors.
@@ -180,91 +184,100 @@ impl ExecutorManager {
         parentage: Parentage,
     ) -> Result<Option<Handle>, StartError> {
         let executor_error = |source| StartError::Executor { executor: self.executor.clone(), source };
-        let (read, mut writer) = UnixStream::from_std(socket).map_err(executor_error)?.into_split();
-        let mut reader = Reader::new(read);
+        let (read_half, mut writer) = UnixStream::from_std(socket).map_err(executor_error)?.into_split();
+        let mut reader = RecordReader::new(read_half);
         // The executor also responds if it cannot read the whole frame.
         drop(writer.write_all(frame).await);
         let Some(record) = reader.next().await.map_err(executor_error)? else { return Ok(None) };
         if record.kind() == "started" {
-            let started = Started::from_record(&record).map_err(|error| StartError::Refused(error.to_string()))?;
-            return Ok(Some(self.attach(reader, writer, started, spec.state_directory.clone(), parentage)));
+            let start_report =
+                StartReport::from_record(&record).map_err(|error| StartError::Refused(error.to_string()))?;
+            return Ok(Some(self.attach(reader, writer, start_report, spec.state_directory.clone(), parentage)));
         }
-        let failed = Failed::from_record(&record).unwrap_or_else(|error| Failed {
+        let failure = StartFailure::from_record(&record).unwrap_or_else(|error| StartFailure {
             stage: Stage::Spec,
             errno: 0,
-            what: error.to_string(),
+            context: error.to_string(),
         });
-        Err(StartError::from_report(failed, spec))
+        Err(StartError::from_report(failure, spec))
     }
 
     /// Removes the cgroups that were created for a task that then did not start.
-    pub async fn discard(&self, plan: Plan) {
+    pub async fn remove_planned_cgroups(&self, plan: CgroupPlan) {
         drop(self.pool.run(move || cgroup::remove(&plan.cgroups)).await);
     }
 
     /// Returns the error for an executor that exited without a response.
-    pub fn unexpected_exit(&self) -> StartError {
+    pub fn unexpected_exit_error(&self) -> StartError {
         StartError::Executor { executor: self.executor.clone(), source: io::ErrorKind::UnexpectedEof.into() }
     }
 
     fn attach(
         &self,
-        reader: Reader,
+        reader: RecordReader,
         writer: OwnedWriteHalf,
-        started: Started,
+        start_report: StartReport,
         state_directory: PathBuf,
         parentage: Parentage,
     ) -> Handle {
-        let (requests, inbox) = mpsc::channel(16);
-        let ((exit, ended), (conditions, reported)) = (watch::channel(None), watch::channel(TaskConditions::default()));
-        let handle = self.handle(started.clone(), state_directory.clone(), requests, (ended, reported));
+        let (requests, request_rx) = mpsc::channel(16);
+        let ((exit_tx, exit_rx), (conditions_tx, conditions_rx)) =
+            (watch::channel(None), watch::channel(TaskConditions::default()));
+        let handle = self.new_handle(start_report.clone(), state_directory.clone(), requests, (exit_rx, conditions_rx));
         let (clock, pool) = (self.runtime.clock.clone(), self.pool.clone());
-        let connection = Connection { reader, writer, started, state_directory, parentage, clock, pool };
-        self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(inbox, exit, conditions));
+        let connection = Connection { reader, writer, start_report, state_directory, parentage, clock, pool };
+        self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(request_rx, exit_tx, conditions_tx));
         handle
     }
 
-    fn handle(
+    fn new_handle(
         &self,
-        started: Started,
+        start_report: StartReport,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
-        reported: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
+        receivers: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
     ) -> Handle {
         let (executor, runtime) = (self.executor.clone(), self.runtime.clone());
-        let pools = (self.pool.clone(), self.execs.clone());
-        Handle::new(Running::new(started, state_directory, requests, reported, executor, runtime, pools))
+        let pools = (self.pool.clone(), self.exec_pool.clone());
+        Handle::new(ExecutorProcess::new(start_report, state_directory, requests, receivers, executor, runtime, pools))
     }
 
     /// Probes a state directory once.
-    pub async fn probe(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
+    pub async fn probe(&self, state_directory: &Path) -> Result<ProbeResult, AdoptError> {
         if let Ok(stream) = connection::connect(state_directory).await {
             let (read, writer) = stream.into_split();
-            let mut reader = Reader::new(read);
+            let mut reader = RecordReader::new(read);
             if let Ok(Ok(Some(record))) = timeout(RESPONSE_TIMEOUT, reader.next()).await {
                 let path = state_directory.join(nomadd_executor::SOCKET_FILE);
-                let started = Started::from_record(&record).map_err(|source| AdoptError::Newer { path, source })?;
+                let start_report =
+                    StartReport::from_record(&record).map_err(|source| AdoptError::NewerVersion { path, source })?;
                 let state_directory = state_directory.to_owned();
-                return Ok(Probe::Running(self.attach(reader, writer, started, state_directory, Parentage::Foreign)));
+                return Ok(ProbeResult::Running(self.attach(
+                    reader,
+                    writer,
+                    start_report,
+                    state_directory,
+                    Parentage::Adopted,
+                )));
             }
         }
         let directory = state_directory.to_owned();
-        let files = move || {
+        let read_files = move || {
             let read = |name: &str| directory.join(name);
-            let failed = |path: PathBuf| |source| AdoptError::Read { path, source };
-            if let Some(exited) = connection::read_exit(&directory).map_err(failed(read(EXIT_FILE)))? {
-                return Ok(Probe::Ended(connection::exit_status(exited)));
+            let read_error = |path: PathBuf| |source| AdoptError::Read { path, source };
+            if let Some(exit_report) = connection::read_exit(&directory).map_err(read_error(read(EXIT_FILE)))? {
+                return Ok(ProbeResult::Exited(connection::exit_status(exit_report)));
             }
             let path = read(STATE_FILE);
-            let started = connection::read_record(&path, Started::from_record).map_err(failed(path))?;
-            Ok(started.map_or(Probe::NotStarted, Probe::Unresponsive))
+            let start_report = connection::read_record(&path, StartReport::from_record).map_err(read_error(path))?;
+            Ok(start_report.map_or(ProbeResult::NotStarted, ProbeResult::Unresponsive))
         };
-        self.pool.run(files).await.map_err(|_| AdoptError::ShuttingDown)?
+        self.pool.run(read_files).await.map_err(|_| AdoptError::ShuttingDown)?
     }
 
     /// Retries the probe while the files cannot be read, for example with too many open files. Such an error reveals
     /// nothing about the task, and giving up would get it killed.
-    async fn probe_with_retry(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
+    async fn probe_with_retry(&self, state_directory: &Path) -> Result<ProbeResult, AdoptError> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let mut next_warning = Instant::now();
         let deadline = Instant::now() + UNREADABLE_TIMEOUT;
@@ -288,35 +301,35 @@ impl ExecutorManager {
     }
 
     /// Probes until the task's state is known, and kills the processes of a dead executor.
-    pub async fn adopt(&self, state_directory: &Path) -> Result<Adopted, AdoptError> {
+    pub async fn adopt(&self, state_directory: &Path) -> Result<AdoptOutcome, AdoptError> {
         let mut deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             match self.probe_with_retry(state_directory).await? {
-                Probe::Running(handle) => return Ok(Adopted::Running(handle)),
-                Probe::Ended(status) => return Ok(Adopted::Exited(status)),
-                Probe::NotStarted => return Ok(Adopted::Lost(LossReason::NeverStarted)),
-                Probe::Unresponsive(started) if started.boot_id != self.boot_id => {
-                    return Ok(Adopted::Lost(LossReason::Rebooted));
+                ProbeResult::Running(handle) => return Ok(AdoptOutcome::Running(handle)),
+                ProbeResult::Exited(status) => return Ok(AdoptOutcome::Exited(status)),
+                ProbeResult::NotStarted => return Ok(AdoptOutcome::Lost(LossReason::NeverStarted)),
+                ProbeResult::Unresponsive(start_report) if start_report.boot_id != self.boot_id => {
+                    return Ok(AdoptOutcome::Lost(LossReason::Rebooted));
                 }
-                Probe::Unresponsive(started) => {
+                ProbeResult::Unresponsive(start_report) => {
                     // The executor may have closed its socket just before exiting, in which case the exit file exists.
                     // Or it may be blocked on a disk while the task keeps running, and nothing else can supervise the
                     // task.
-                    if process::may_run(started.executor_pid, started.executor_ticks) {
+                    if process::may_be_running(start_report.executor_pid, start_report.executor_start_ticks) {
                         sleep(Duration::from_millis(20)).await;
                         if Instant::now() >= deadline {
-                            let (pid, dir) = (started.executor_pid, state_directory.display());
+                            let (pid, dir) = (start_report.executor_pid, state_directory.display());
                             tracing::warn!(pid, %dir, "a task's executor does not respond; still waiting");
                             deadline = Instant::now() + WARNING_INTERVAL;
                         }
                         continue;
                     }
                     match self.probe_with_retry(state_directory).await {
-                        Ok(Probe::Ended(status)) => return Ok(Adopted::Exited(status)),
-                        Ok(Probe::Running(handle)) => return Ok(Adopted::Running(handle)),
+                        Ok(ProbeResult::Exited(status)) => return Ok(AdoptOutcome::Exited(status)),
+                        Ok(ProbeResult::Running(handle)) => return Ok(AdoptOutcome::Running(handle)),
                         _ => {}
                     }
-                    return Ok(self.kill_orphans(started, state_directory.to_owned()).await);
+                    return Ok(self.kill_orphans(start_report, state_directory.to_owned()).await);
                 }
             }
         }
@@ -324,67 +337,67 @@ impl ExecutorManager {
 
     /// Kills the processes of a dead executor. While any is stuck in the kernel, the task is adopted as running, so
     /// that it does not restart and the allocation's other tasks need not wait.
-    async fn kill_orphans(&self, started: Started, state_directory: PathBuf) -> Adopted {
-        let (exit, mut ended) = watch::channel(None);
-        let (pool, clock, orphans) = (self.pool.clone(), self.runtime.clock.clone(), started.clone());
+    async fn kill_orphans(&self, start_report: StartReport, state_directory: PathBuf) -> AdoptOutcome {
+        let (exit_tx, mut exit_rx) = watch::channel(None);
+        let (pool, clock, orphans) = (self.pool.clone(), self.runtime.clock.clone(), start_report.clone());
         self.runtime.tasks.spawn(TaskKind::Supervision, async move {
             let status = connection::kill_without_executor(&pool, &clock, &orphans).await;
-            exit.send_replace(Some(status));
+            exit_tx.send_replace(Some(status));
         });
         let has_exited =
-            timeout(ORPHANS_TIMEOUT, ended.wait_for(Option::is_some)).await.is_ok_and(|ended| ended.is_ok());
+            timeout(ORPHANS_TIMEOUT, exit_rx.wait_for(Option::is_some)).await.is_ok_and(|exit_rx| exit_rx.is_ok());
         if has_exited {
-            return Adopted::Lost(LossReason::ExecutorDied);
+            return AdoptOutcome::Lost(LossReason::ExecutorDied);
         }
-        // With the receiver dropped, every request fails with `Ended`.
+        // With the receiver dropped, every request fails with `Exited`.
         let (requests, _) = mpsc::channel(1);
-        Adopted::Running(self.handle(
-            started,
+        AdoptOutcome::Running(self.new_handle(
+            start_report,
             state_directory,
             requests,
-            (ended, watch::channel(TaskConditions::default()).1),
+            (exit_rx, watch::channel(TaskConditions::default()).1),
         ))
     }
 
     /// Stops a task without its executor: signals it, kills it after `deadline`, and waits until no process remains.
     pub async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
         let path = state_directory.join(STATE_FILE);
-        let read = self.pool.run(move || connection::read_record(&path, Started::from_record)).await;
-        let Ok(Ok(Some(started))) = read else { return };
-        if started.boot_id != self.boot_id {
+        let read_result = self.pool.run(move || connection::read_record(&path, StartReport::from_record)).await;
+        let Ok(Ok(Some(start_report))) = read_result else { return };
+        if start_report.boot_id != self.boot_id {
             return;
         }
         if let Some(signal) = signal {
-            connection::signal_task(&started, signal);
+            connection::signal_task(&start_report, signal);
         }
-        let ended = async {
-            while process::is_running(started.pid, started.start_ticks) {
+        let exited = async {
+            while process::is_running(start_report.pid, start_report.start_ticks) {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        drop(timeout(deadline, ended).await);
-        connection::kill_orphans(&self.pool, &started).await;
+        drop(timeout(deadline, exited).await);
+        connection::kill_orphans(&self.pool, &start_report).await;
     }
 
     /// Kills a task, through its executor if possible, because that also reaches processes without a cgroup.
-    pub async fn end(&self, state_directory: &Path) {
+    pub async fn kill_task(&self, state_directory: &Path) {
         match self.probe(state_directory).await {
-            Ok(Probe::Running(handle)) => handle.destroy().await,
-            Ok(Probe::Unresponsive(started)) if started.boot_id == self.boot_id => {
-                let killed = self.pool.run(move || {
-                    connection::kill_task(&started);
-                    cgroup::remove(&started.cgroups);
+            Ok(ProbeResult::Running(handle)) => handle.destroy().await,
+            Ok(ProbeResult::Unresponsive(start_report)) if start_report.boot_id == self.boot_id => {
+                let kill = self.pool.run(move || {
+                    connection::kill_task(&start_report);
+                    cgroup::remove(&start_report.cgroups);
                 });
-                drop(killed.await);
+                drop(kill.await);
             }
             _ => {}
         }
     }
 
     /// Kills and removes these cgroups, and removes the state directory.
-    pub async fn remove(&self, id: &TaskHandleId, cgroups: Vec<Cgroup>, state_directory: &Path) {
+    pub async fn remove_task_state(&self, id: &TaskHandleId, cgroups: Vec<Cgroup>, state_directory: &Path) {
         let state_directory = state_directory.to_owned();
-        let removed = self.pool.run(move || {
+        let removal = self.pool.run(move || {
             if cgroups.iter().any(|cgroup| cgroup.directory.exists()) {
                 cgroup::kill(&cgroups);
                 cgroup::remove(&cgroups);
@@ -401,7 +414,7 @@ impl ExecutorManager {
             }
             Err(io::ErrorKind::DirectoryNotEmpty.into())
         });
-        if let Ok(Err(error)) = removed.await {
+        if let Ok(Err(error)) = removal.await {
             tracing::warn!(%id, %error, "cannot remove the executor's files of a removed task");
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use nomadd_executor::cgroup;
 use nomadd_executor::record::Record;
-use nomadd_executor::report::Started;
+use nomadd_executor::report::StartReport;
 use nomadd_model::Time;
 use nomadd_runtime::{Pool, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -20,8 +20,8 @@ use crate::exec::{self, ExecError, ExecRequest, ExecSession};
 use crate::process::{ExitStatus, Process, SignalError, TaskConditions};
 use crate::usage::{self, StatsError, Usage};
 
-pub struct Running {
-    started: Started,
+pub struct ExecutorProcess {
+    start_report: StartReport,
     state_directory: PathBuf,
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<ExitStatus>>,
@@ -29,20 +29,20 @@ pub struct Running {
     executor: PathBuf,
     runtime: Runtime,
     pool: Pool,
-    execs: Pool,
+    exec_pool: Pool,
 }
 
-impl Running {
+impl ExecutorProcess {
     pub fn new(
-        started: Started,
+        start_report: StartReport,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
         (exit, conditions): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
         executor: PathBuf,
         runtime: Runtime,
-        (pool, execs): (Pool, Pool),
+        (pool, exec_pool): (Pool, Pool),
     ) -> Self {
-        Self { started, state_directory, requests, exit, conditions, executor, runtime, pool, execs }
+        Self { start_report, state_directory, requests, exit, conditions, executor, runtime, pool, exec_pool }
     }
 
     fn has_exited(&self) -> bool {
@@ -50,23 +50,23 @@ impl Running {
     }
 
     async fn request(&self, record: Record) -> Result<(), SignalError> {
-        let (answer, reply) = oneshot::channel();
-        self.requests.send(Request { record, answer }).await.map_err(|_| SignalError::Ended)?;
-        match timeout(RESPONSE_TIMEOUT, reply).await {
-            Ok(Ok(result)) => result.map_err(|error| if self.has_exited() { SignalError::Ended } else { error }),
-            Ok(Err(_)) => Err(SignalError::Ended),
-            Err(_) => Err(SignalError::NoAnswer),
+        let (response_tx, response_rx) = oneshot::channel();
+        self.requests.send(Request { record, response_tx }).await.map_err(|_| SignalError::TaskExited)?;
+        match timeout(RESPONSE_TIMEOUT, response_rx).await {
+            Ok(Ok(result)) => result.map_err(|error| if self.has_exited() { SignalError::TaskExited } else { error }),
+            Ok(Err(_)) => Err(SignalError::TaskExited),
+            Err(_) => Err(SignalError::NoResponse),
         }
     }
 
-    fn directories(&self) -> Vec<PathBuf> {
-        self.started.cgroups.iter().map(|cgroup| cgroup.directory.clone()).collect()
+    fn cgroup_directories(&self) -> Vec<PathBuf> {
+        self.start_report.cgroups.iter().map(|cgroup| cgroup.directory.clone()).collect()
     }
 }
 
 #[async_trait]
-impl Process for Running {
-    fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
+impl Process for ExecutorProcess {
+    fn watch_exit(&self) -> watch::Receiver<Option<ExitStatus>> {
         self.exit.clone()
     }
 
@@ -79,60 +79,60 @@ impl Process for Running {
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
         // Probe with signal 0 first. A stop queued at a blocked executor would later signal the task a second time,
         // which makes some programs, such as Redis, exit without saving.
-        if self.signal(0).await == Err(SignalError::NoAnswer) {
-            let started = self.started.clone();
-            drop(self.pool.run(move || signal_task(&started, signal)).await);
-            return Err(SignalError::NoAnswer);
+        if self.signal(0).await == Err(SignalError::NoResponse) {
+            let start_report = self.start_report.clone();
+            drop(self.pool.run(move || signal_task(&start_report, signal)).await);
+            return Err(SignalError::NoResponse);
         }
         let mut record = Record::new("stop");
         record.push("signal", signal);
         record.push("timeout_ms", u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
         match self.request(record).await {
             // The executor just responded, so it will handle the stop and its deadline when it resumes.
-            Err(SignalError::NoAnswer) => Ok(()),
-            answer => answer,
+            Err(SignalError::NoResponse) => Ok(()),
+            result => result,
         }
     }
 
     async fn kill(&self) -> Result<(), SignalError> {
-        let answer = self.request(Record::new("kill")).await;
-        if answer == Err(SignalError::NoAnswer) {
+        let result = self.request(Record::new("kill")).await;
+        if result == Err(SignalError::NoResponse) {
             // The executor is blocked on the log disk and reports the exit when that recovers. Kill the task directly
             // meanwhile.
-            let started = self.started.clone();
-            drop(self.pool.run(move || kill_task(&started)).await);
+            let start_report = self.start_report.clone();
+            drop(self.pool.run(move || kill_task(&start_report)).await);
         }
-        answer
+        result
     }
 
     async fn stats(&self) -> Result<Usage, StatsError> {
         if self.has_exited() {
-            return Err(StatsError::Ended);
+            return Err(StatsError::TaskExited);
         }
-        let (directories, pid) = (self.directories(), self.started.pid);
-        let read = self.pool.run(move || usage::read(&directories, pid, std::time::Instant::now())).await;
-        read.map_err(|_| StatsError::ShuttingDown)
+        let (directories, pid) = (self.cgroup_directories(), self.start_report.pid);
+        let result = self.pool.run(move || usage::read(&directories, pid, std::time::Instant::now())).await;
+        result.map_err(|_| StatsError::ShuttingDown)
     }
 
     async fn exec(&self, request: ExecRequest) -> Result<ExecSession, ExecError> {
         if self.has_exited() {
-            return Err(ExecError::Ended);
+            return Err(ExecError::TaskExited);
         }
-        let directories_to_join = cgroup::leaf_directories(&self.started.cgroups);
-        let task = exec::Task {
+        let directories_to_join = cgroup::leaf_directories(&self.start_report.cgroups);
+        let task = exec::TargetTask {
             cgroups: directories_to_join,
-            started: self.started.clone(),
-            state: self.state_directory.clone(),
+            start_report: self.start_report.clone(),
+            state_directory: self.state_directory.clone(),
         };
-        exec::start(self.executor.clone(), task, request, &self.runtime, &self.execs).await
+        exec::start(self.executor.clone(), task, request, &self.runtime, &self.exec_pool).await
     }
 
     fn started_at(&self) -> Time {
-        Time(self.started.started_at)
+        Time(self.start_report.started_at)
     }
 
     fn pid(&self) -> Option<i32> {
-        Some(self.started.pid)
+        Some(self.start_report.pid)
     }
 
     fn conditions(&self) -> watch::Receiver<TaskConditions> {
@@ -144,15 +144,15 @@ impl Process for Running {
             let mut exit = self.exit.clone();
             drop(exit.wait_for(Option::is_some).await);
         }
-        let (cgroups, directory) = (self.started.cgroups.clone(), self.state_directory.clone());
-        let removed = self.pool.run(move || {
+        let (cgroups, directory) = (self.start_report.cgroups.clone(), self.state_directory.clone());
+        let removal = self.pool.run(move || {
             cgroup::remove(&cgroups);
             match fs::remove_dir_all(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
             }
         });
-        if let Ok(Err(error)) = removed.await {
+        if let Ok(Err(error)) = removal.await {
             tracing::warn!(directory = %self.state_directory.display(), %error, "cannot remove an executor's files");
         }
     }

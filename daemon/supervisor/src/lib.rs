@@ -29,15 +29,15 @@ pub mod users;
 pub use cgroup::{Controller, Enforcement};
 pub use choose::{Choice, ChooseError, choose};
 pub use container::ContainerSpec;
-pub use direct::{Config, Direct, Journal};
-pub use disk::disk_of;
+pub use direct::{Config, DirectSupervisor, JournalMode};
+pub use disk::disk_for_path;
 pub use exec::{ExecError, ExecRequest, ExecSession, TerminalSize};
-pub use locate::{find as executor_program, launcher as launcher_program};
+pub use locate::{find_executor as executor_program, find_launcher as launcher_program};
 pub use process::{
-    AdoptError, Adopted, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, TaskConditions,
+    AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, TaskConditions,
 };
-pub use spec::{CgroupOverride, DiskLimit, DiskUse, Labels, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId};
+pub use spec::{CgroupOverride, DiskLimit, DiskLimitKind, Labels, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId};
 pub use start::StartError;
-pub use sys::{has_mount_api, landlock_version, raise_nofile_limit, user_id};
+pub use sys::{effective_uid, has_mount_api, landlock_version, raise_nofile_limit};
 pub use systemd::{Systemd, SystemdError};
 pub use usage::{StatsError, Usage};

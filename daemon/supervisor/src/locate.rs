@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use nomadd_executor::LAUNCHER_NAME;
-use nomadd_runtime::program;
+use nomadd_runtime::helper_binary;
 
 /// Returns the executor's path, or the paths that were searched.
-pub fn find(configured: Option<&Path>) -> Result<PathBuf, Vec<PathBuf>> {
-    let named = configured.map(Path::to_owned).or_else(|| env::var_os("NOMADD_EXECUTOR").map(PathBuf::from));
-    program::find("nomadd-executor", named)
+pub fn find_executor(configured: Option<&Path>) -> Result<PathBuf, Vec<PathBuf>> {
+    let explicit_path = configured.map(Path::to_owned).or_else(|| env::var_os("NOMADD_EXECUTOR").map(PathBuf::from));
+    helper_binary::find("nomadd-executor", explicit_path)
 }
 
 /// Returns the path of this executor's launcher, or the paths that were searched.
-pub fn launcher(executor: &Path) -> Result<PathBuf, Vec<PathBuf>> {
+pub fn find_launcher(executor: &Path) -> Result<PathBuf, Vec<PathBuf>> {
     let executor = fs::canonicalize(executor).unwrap_or_else(|_| executor.to_owned());
-    program::find(LAUNCHER_NAME, Some(executor.with_file_name(LAUNCHER_NAME)))
+    helper_binary::find(LAUNCHER_NAME, Some(executor.with_file_name(LAUNCHER_NAME)))
 }

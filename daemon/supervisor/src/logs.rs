@@ -1,4 +1,6 @@
 //! Re-exports the executor's log file naming, listing and rotation, so that the client and the mock driver need not
 //! depend on the executor.
 
-pub use nomadd_executor::logs::{LogFile, Loss, Rotation, Stream, Writer, file_name, list, missing_lines, parse_index};
+pub use nomadd_executor::logs::{
+    LogFile, Loss, Rotation, Stream, Writer, file_name, list, parse_dropped_lines, parse_index,
+};

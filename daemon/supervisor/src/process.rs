@@ -26,7 +26,7 @@ pub trait Supervisor: Send + Sync {
     async fn start(&self, spec: ProcessSpec) -> Result<Handle, StartError>;
 
     /// Adopts a task that an earlier agent started, given its state directory.
-    async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError>;
+    async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<AdoptOutcome, AdoptError>;
 
     /// Stops a task whose executor is unresponsive. Signals its main process, unless `signal` is `None` because it was
     /// already sent, and kills the task after `timeout`. Resolves when no process remains, however long a disk blocks
@@ -50,7 +50,7 @@ pub trait Supervisor: Send + Sync {
 
 /// The state of a task after an agent restart.
 #[derive(Debug)]
-pub enum Adopted {
+pub enum AdoptOutcome {
     /// The task is running, or was killed after its executor died and is stuck in the kernel.
     Running(Handle),
     /// The task has exited.
@@ -94,7 +94,7 @@ pub enum AdoptError {
     },
     /// The executor uses a newer protocol version.
     #[error("{} was written by a later release", path.display())]
-    Newer {
+    NewerVersion {
         /// The file.
         path: PathBuf,
         /// The parse error.
@@ -152,7 +152,7 @@ pub struct TaskConditions {
 pub enum SignalError {
     /// The task has exited.
     #[error("the task has ended")]
-    Ended,
+    TaskExited,
     /// The kernel knows no such signal.
     #[error("signal {0} does not exist")]
     UnknownSignal(i32),
@@ -161,18 +161,18 @@ pub enum SignalError {
     Refused(String),
     /// The executor does not respond.
     #[error("the task's executor does not respond")]
-    NoAnswer,
+    NoResponse,
 }
 
 /// A running task, as wrapped by a handle.
 #[async_trait]
 pub trait Process: Send + Sync {
     /// Returns a receiver for the exit status.
-    fn exit(&self) -> watch::Receiver<Option<ExitStatus>>;
+    fn watch_exit(&self) -> watch::Receiver<Option<ExitStatus>>;
     /// Sends a signal to its main process.
     async fn signal(&self, signal: i32) -> Result<(), SignalError>;
     /// Sends a signal and kills the task if it still runs after `timeout`. Resolves when the signal is sent. On
-    /// `NoAnswer` the signal was sent, but the caller must enforce the timeout.
+    /// `NoResponse` the signal was sent, but the caller must enforce the timeout.
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError>;
     /// Kills all of the task's processes.
     async fn kill(&self) -> Result<(), SignalError>;
@@ -207,16 +207,16 @@ impl Handle {
     }
 
     /// Returns a receiver for the exit status, for wrappers of this handle.
-    pub fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
-        self.0.exit()
+    pub fn watch_exit(&self) -> watch::Receiver<Option<ExitStatus>> {
+        self.0.watch_exit()
     }
 
     /// Waits for the task to exit. Any number of callers may wait, also after the exit.
     pub async fn wait(&self) -> ExitStatus {
-        let mut exit = self.0.exit();
-        let ended = exit.wait_for(Option::is_some).await.ok().and_then(|status| status.clone());
+        let mut exit = self.0.watch_exit();
+        let exit_status = exit.wait_for(Option::is_some).await.ok().and_then(|status| status.clone());
         // The sender lives as long as the process that this handle holds, so it closes only at agent shutdown.
-        match ended {
+        match exit_status {
             Some(status) => status,
             None => std::future::pending().await,
         }
@@ -224,7 +224,7 @@ impl Handle {
 
     /// Returns the exit status if the task has exited.
     pub fn exit_status(&self) -> Option<ExitStatus> {
-        self.0.exit().borrow().clone()
+        self.0.watch_exit().borrow().clone()
     }
 
     /// Sends a signal to its main process.
@@ -244,7 +244,7 @@ impl Handle {
     }
 
     /// Sends a signal and kills the task if it still runs after `timeout`. Resolves when the signal is sent; the
-    /// executor enforces the deadline even if the agent stops. On `NoAnswer` the signal was sent, but the caller must
+    /// executor enforces the deadline even if the agent stops. On `NoResponse` the signal was sent, but the caller must
     /// enforce the timeout.
     pub async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
         if !(1..=64).contains(&signal) {

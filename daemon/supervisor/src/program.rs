@@ -35,14 +35,14 @@ pub enum ProgramError {
     },
     /// The lookup in a container failed with this message.
     #[error("{0}")]
-    Inside(String),
+    InContainer(String),
     /// The file exists but is not executable.
-    #[error("{} is not executable: {what}", path.display())]
+    #[error("{} is not executable: {reason}", path.display())]
     NotExecutable {
         /// The file.
         path: PathBuf,
         /// The reason: it is a directory, or its mode forbids execution.
-        what: &'static str,
+        reason: &'static str,
     },
 }
 
@@ -59,28 +59,30 @@ pub fn find(
     }
     if command.contains('/') {
         let bases = directories.iter().filter(|_| !command.starts_with('/'));
-        let found = bases.map(|base| base.join(command)).find(|path| problem(path).is_none());
+        let found = bases.map(|base| base.join(command)).find(|path| check_executable(path).is_none());
         let path = found.unwrap_or_else(|| directory.join(command));
-        return match problem(&path) {
+        return match check_executable(&path) {
             None => Ok(path),
-            Some(Problem::Missing) => Err(ProgramError::NoFile { command: command.to_owned(), path }),
-            Some(Problem::Is(what)) => Err(ProgramError::NotExecutable { path, what }),
+            Some(Unusable::Missing) => Err(ProgramError::NoFile { command: command.to_owned(), path }),
+            Some(Unusable::NotExecutable(reason)) => Err(ProgramError::NotExecutable { path, reason }),
         };
     }
     let searched = search_path.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH);
-    let mut unusable = None;
+    let mut first_error = None;
     let search_directories = directories.iter().map(|path| path.to_path_buf());
     let search_directories =
         search_directories.chain(searched.split(':').filter(|part| part.starts_with('/')).map(PathBuf::from));
     for path in search_directories.map(|candidate_directory| candidate_directory.join(command)) {
-        match problem(&path) {
+        match check_executable(&path) {
             None => return Ok(path),
-            Some(Problem::Missing) => {}
-            Some(Problem::Is(what)) => unusable = unusable.or(Some(ProgramError::NotExecutable { path, what })),
+            Some(Unusable::Missing) => {}
+            Some(Unusable::NotExecutable(reason)) => {
+                first_error = first_error.or(Some(ProgramError::NotExecutable { path, reason }))
+            }
         }
     }
     let missing = || ProgramError::NotInPath { command: command.to_owned(), searched: searched.to_owned() };
-    Err(unusable.unwrap_or_else(missing))
+    Err(first_error.unwrap_or_else(missing))
 }
 
 /// Makes a command inside the allocation executable, as Nomad does, because a downloaded artifact has no execute bit.
@@ -98,31 +100,33 @@ pub fn make_executable(command: &Path, task_directory: &Path) {
         (_, Ok(relative)) => vec![task.join(relative)],
         _ => vec![task.join("local").join(command), task.join(command)],
     };
-    let grant = |path: &PathBuf| -> io::Result<()> {
+    let add_execute_bits = |path: &PathBuf| -> io::Result<()> {
         let beneath = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
         let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(beneath);
         let file = File::from(openat2(File::open(allocation)?, path, how)?);
-        let found = file.metadata()?;
-        if !found.is_file() || found.nlink() > 1 || found.mode() & 0o111 != 0 {
+        let metadata = file.metadata()?;
+        if !metadata.is_file() || metadata.nlink() > 1 || metadata.mode() & 0o111 != 0 {
             return Ok(());
         }
         // Add execute permission wherever there is read permission. fchmod does not accept an `O_PATH` descriptor.
-        let mode = found.mode() & 0o666 | (found.mode() & 0o444) >> 2;
+        let mode = metadata.mode() & 0o666 | (metadata.mode() & 0o444) >> 2;
         fs::set_permissions(format!("/proc/self/fd/{}", file.as_raw_fd()), Permissions::from_mode(mode))
     };
-    let _exists = candidates.iter().any(|path| grant(path).is_ok());
+    let _exists = candidates.iter().any(|path| add_execute_bits(path).is_ok());
 }
 
-enum Problem {
+enum Unusable {
     Missing,
-    Is(&'static str),
+    NotExecutable(&'static str),
 }
 
-fn problem(path: &Path) -> Option<Problem> {
+fn check_executable(path: &Path) -> Option<Unusable> {
     match fs::metadata(path) {
-        Err(_) => Some(Problem::Missing),
-        Ok(metadata) if metadata.is_dir() => Some(Problem::Is("it is a directory")),
-        Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => Some(Problem::Is("it has no execute permission")),
+        Err(_) => Some(Unusable::Missing),
+        Ok(metadata) if metadata.is_dir() => Some(Unusable::NotExecutable("it is a directory")),
+        Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => {
+            Some(Unusable::NotExecutable("it has no execute permission"))
+        }
         Ok(_) => None,
     }
 }
@@ -132,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_found_by_path_by_directory_and_by_search() {
+    fn resolves_absolute_relative_and_searched_commands() {
         let root = Path::new("/");
         assert_eq!(find("/bin/sh", root, &[], None), Ok("/bin/sh".into()));
         assert_eq!(find("bin/sh", root, &[], None), Ok("/bin/sh".into()));
@@ -142,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_file_of_the_allocation_is_made_executable() {
-        let top = std::env::temp_dir().join(format!("nomadd-executable-{}", std::process::id()));
-        let task = top.join("allocation/web");
-        let (script, outside) = (task.join("local/app.sh"), top.join("outside"));
+    fn only_files_inside_the_allocation_are_made_executable() {
+        let temp_dir = std::env::temp_dir().join(format!("nomadd-executable-{}", std::process::id()));
+        let task = temp_dir.join("allocation/web");
+        let (script, outside) = (task.join("local/app.sh"), temp_dir.join("outside"));
         fs::create_dir_all(task.join("local")).unwrap();
         let mode_after = |command: &Path, file: &Path| {
             fs::write(file, "").unwrap();
@@ -162,7 +166,7 @@ mod tests {
         }
         fs::hard_link(&outside, task.join("second")).unwrap();
         assert_eq!(mode_after(Path::new("second"), &outside), 0o640);
-        fs::remove_dir_all(top).unwrap();
+        fs::remove_dir_all(temp_dir).unwrap();
     }
 
     #[test]

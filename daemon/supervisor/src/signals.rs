@@ -42,21 +42,21 @@ pub fn number(name: &str) -> Option<i32> {
         return Some(number).filter(|number| (1..=64).contains(number));
     }
     let upper = name.to_ascii_uppercase();
-    let full = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
+    let full_name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
     // Real-time signals, which systemd images use. The C library reserves the first two.
     let offset =
-        |prefix: &str| full.strip_prefix(prefix)?.parse::<i32>().ok().filter(|offset| (0..=30).contains(offset));
+        |prefix: &str| full_name.strip_prefix(prefix)?.parse::<i32>().ok().filter(|offset| (0..=30).contains(offset));
     if let Some(number) =
         offset("SIGRTMIN+").map(|offset| 34 + offset).or(offset("SIGRTMAX-").map(|offset| 64 - offset))
     {
         return Some(number);
     }
-    SIGNALS.iter().find(|(known, _)| *known == full).map(|(_, number)| *number)
+    SIGNALS.iter().find(|(candidate, _)| *candidate == full_name).map(|(_, number)| *number)
 }
 
 /// The name of a signal's number.
 pub fn name(number: i32) -> Option<&'static str> {
-    SIGNALS.iter().find(|(_, known)| *known == number).map(|(name, _)| *name)
+    SIGNALS.iter().find(|(_, candidate)| *candidate == number).map(|(name, _)| *name)
 }
 
 /// All names, sorted: the value of the attribute `os.signals` when joined by commas.
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_found_in_any_form_and_unknown_ones_are_not() {
+    fn parses_all_name_forms_and_rejects_unknown_signals() {
         for form in ["SIGTERM", "sigterm", "TERM", "15"] {
             assert_eq!(number(form), Some(15), "{form}");
         }

@@ -67,13 +67,13 @@ pub struct Labels {
     /// The node's id.
     pub node_id: String,
     /// The task's restart count.
-    pub restart: u64,
+    pub restart_count: u64,
 }
 
 impl Labels {
     /// The fields that the journal stores with every line of the task.
-    pub fn fields(&self, id: &TaskHandleId) -> Vec<Vec<u8>> {
-        let Self { namespace, job, group, node_id, restart: _ } = self;
+    pub fn journal_fields(&self, id: &TaskHandleId) -> Vec<Vec<u8>> {
+        let Self { namespace, job, group, node_id, restart_count: _ } = self;
         let fields = [
             ("NOMAD_NAMESPACE", namespace),
             ("NOMAD_JOB_ID", job),
@@ -82,13 +82,13 @@ impl Labels {
             ("NOMAD_ALLOC_ID", &id.allocation),
             ("NOMAD_NODE_ID", node_id),
         ];
-        fields.iter().map(|(name, value)| format!("{name}={}", one_line(value)).into_bytes()).collect()
+        fields.iter().map(|(name, value)| format!("{name}={}", to_single_line(value)).into_bytes()).collect()
     }
 }
 
 /// Removes characters that would end a line in a unit file or the journal protocol.
-pub(crate) fn one_line(text: &str) -> String {
-    text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+pub(crate) fn to_single_line(text: &str) -> String {
+    text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 
 /// A process to run.
@@ -200,34 +200,34 @@ pub struct DiskLimit {
     /// The disk's number: major, minor.
     pub disk: (u32, u32),
     /// The limited quantity.
-    pub kind: DiskUse,
+    pub kind: DiskLimitKind,
     /// Bytes or operations a second.
     pub max: u64,
 }
 
 /// The quantity that a disk limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DiskUse {
+pub enum DiskLimitKind {
     /// Bytes read.
     ReadBytes,
     /// Bytes written.
     WriteBytes,
     /// Read operations.
-    Reads,
+    ReadOps,
     /// Write operations.
-    Writes,
+    WriteOps,
 }
 
 impl Limits {
     /// Returns the CPU quota that corresponds to the task's share, in microseconds per second, if the core speed is
     /// known.
-    pub fn quota_of_share(&self) -> Option<u64> {
+    pub fn quota_from_shares(&self) -> Option<u64> {
         let microseconds = self.cpu_shares.checked_mul(1_000_000)?.checked_div(self.core_mhz)?;
         (microseconds > 0).then_some(microseconds)
     }
 
     /// Returns the hard memory limit in bytes.
-    pub fn hard_memory(&self) -> Option<u64> {
+    pub fn hard_memory_limit(&self) -> Option<u64> {
         match self.memory_max_bytes {
             Some(0) => None,
             Some(max) => Some(max.max(self.memory_bytes.unwrap_or(0))),
@@ -249,7 +249,7 @@ pub enum CgroupOverride {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rlimit {
     /// The kernel's number, `RLIMIT_*`.
-    pub number: u32,
+    pub resource: u32,
     /// The soft limit.
     pub soft: u64,
     /// The hard limit.
@@ -271,17 +271,17 @@ mod tests {
     }
 
     #[test]
-    fn the_hard_memory_limit_is_the_larger_one_or_none_when_asked_so() {
+    fn hard_memory_limit_is_the_larger_value_and_zero_means_unlimited() {
         let limits = |memory_bytes, memory_max_bytes| Limits { memory_bytes, memory_max_bytes, ..Limits::default() };
-        assert_eq!(limits(Some(5), None).hard_memory(), Some(5));
-        assert_eq!(limits(Some(5), Some(9)).hard_memory(), Some(9));
-        assert_eq!(limits(Some(5), Some(3)).hard_memory(), Some(5));
-        assert_eq!(limits(Some(5), Some(0)).hard_memory(), None);
+        assert_eq!(limits(Some(5), None).hard_memory_limit(), Some(5));
+        assert_eq!(limits(Some(5), Some(9)).hard_memory_limit(), Some(9));
+        assert_eq!(limits(Some(5), Some(3)).hard_memory_limit(), Some(5));
+        assert_eq!(limits(Some(5), Some(0)).hard_memory_limit(), None);
     }
 
     #[test]
-    fn a_share_is_a_quota_where_the_speed_of_a_processor_is_known() {
-        let quota = |cpu_shares, core_mhz| Limits { cpu_shares, core_mhz, ..Limits::default() }.quota_of_share();
+    fn shares_convert_to_a_quota_if_the_core_speed_is_known() {
+        let quota = |cpu_shares, core_mhz| Limits { cpu_shares, core_mhz, ..Limits::default() }.quota_from_shares();
         assert_eq!([quota(500, 2000), quota(3000, 2000)], [Some(250_000), Some(1_500_000)]);
         assert_eq!([quota(500, 0), quota(0, 2000)], [None, None]);
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::report::{Stage, StartFailure};
 
 use crate::cgroup::CgroupError;
 use crate::spec::ProcessSpec;
@@ -24,10 +24,10 @@ pub enum StartError {
     NotExecutable(PathBuf),
     /// The file is not an executable for this platform.
     #[error("{} is not an executable for this platform", .0.display())]
-    NotAProgram(PathBuf),
+    ExecFormat(PathBuf),
     /// The arguments and environment exceed the kernel's limit.
     #[error("the arguments and environment of {} exceed the kernel's limit", .0.display())]
-    TooLong(PathBuf),
+    ArgumentsTooLong(PathBuf),
     /// The program could not be executed for another reason.
     #[error("cannot execute {}", program.display())]
     Exec {
@@ -42,7 +42,7 @@ pub enum StartError {
     User(#[from] UserError),
     /// A dynamic user ID was taken concurrently.
     #[error("cannot run as {user}: another process has taken that user ID")]
-    UserTaken {
+    UserIdInUse {
         /// The id.
         user: String,
     },
@@ -63,12 +63,12 @@ pub enum StartError {
     },
     /// The cgroups cannot be planned.
     #[error("cannot apply the task's resource limits")]
-    Plan(#[from] CgroupError),
+    CgroupPlan(#[from] CgroupError),
     /// A cgroup cannot be created, configured or joined.
-    #[error("cannot set up the task's cgroup {what}")]
+    #[error("cannot set up the task's cgroup {setting}")]
     Cgroup {
         /// The file and value.
-        what: String,
+        setting: String,
         /// The underlying error.
         #[source]
         source: io::Error,
@@ -101,7 +101,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// The launcher was not found at any of these paths.
-    #[error("{}", nomadd_runtime::program::missing(nomadd_executor::LAUNCHER_NAME, .0))]
+    #[error("{}", nomadd_runtime::helper_binary::not_found_message(nomadd_executor::LAUNCHER_NAME, .0))]
     NoLauncher(Vec<PathBuf>),
     /// The launcher could not be started, or died.
     #[error("nomadd-launcher failed: {0}")]
@@ -120,30 +120,30 @@ pub enum StartError {
     },
     /// The unit exited before the task started.
     #[error("systemd unit {unit} exited before the task started; see `journalctl -u {unit}`")]
-    Unit {
+    UnitExited {
         /// The unit.
         unit: String,
     },
     /// A unit of that name exists and belongs to something else.
     #[error("systemd unit {unit} exists and belongs to another task; stop it, or rename this task")]
-    UnitTaken {
+    UnitNameInUse {
         /// The unit.
         unit: String,
     },
     /// The allocation's network namespace cannot be joined.
-    #[error("cannot join the network namespace {what}")]
+    #[error("cannot join the network namespace {path}")]
     Network {
         /// The namespace's path.
-        what: String,
+        path: String,
         /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The container or the task's private mounts cannot be created.
-    #[error("cannot {what}")]
+    #[error("cannot {step}")]
     Container {
         /// The step.
-        what: String,
+        step: String,
         /// The underlying error.
         #[source]
         source: io::Error,
@@ -152,10 +152,10 @@ pub enum StartError {
     #[error("{0}")]
     NoProgram(String),
     /// The host cannot create another process.
-    #[error("the host cannot create another process ({what})")]
+    #[error("the host cannot create another process ({step})")]
     Fork {
         /// The step.
-        what: String,
+        step: String,
         /// The underlying error.
         #[source]
         source: io::Error,
@@ -196,9 +196,9 @@ impl StartError {
             | Self::Executor { .. }
             | Self::Launcher(_)
             | Self::Systemd { .. }
-            | Self::Unit { .. }
-            | Self::UnitTaken { .. }
-            | Self::UserTaken { .. }
+            | Self::UnitExited { .. }
+            | Self::UnitNameInUse { .. }
+            | Self::UserIdInUse { .. }
             | Self::State { .. }
             | Self::Log { .. }
             | Self::ShuttingDown => true,
@@ -208,45 +208,45 @@ impl StartError {
     }
 
     /// Formats this error and its causes as one line for a task event.
-    pub fn chain(&self) -> String {
+    pub fn error_chain(&self) -> String {
         nomadd_text::error_chain(self)
     }
 
-    pub(crate) fn from_report(failed: Failed, spec: &ProcessSpec) -> Self {
-        let Failed { stage, errno, what } = failed;
-        let source = reported_error(errno);
+    pub(crate) fn from_report(failure: StartFailure, spec: &ProcessSpec) -> Self {
+        let StartFailure { stage, errno, context } = failure;
+        let source = error_from_errno(errno);
         let is_container = spec.container.is_some();
-        let program = if is_container && stage == Stage::Exec { PathBuf::from(&what) } else { spec.program.clone() };
+        let program = if is_container && stage == Stage::Exec { PathBuf::from(&context) } else { spec.program.clone() };
         match (stage, errno) {
-            (Stage::Container, _) => Self::Container { what, source },
-            (Stage::Program, _) => Self::NoProgram(what),
+            (Stage::Container, _) => Self::Container { step: context, source },
+            (Stage::Program, _) => Self::NoProgram(context),
             (Stage::Exec, libc::ENOENT) if is_container => Self::NoInterpreter(program),
             (Stage::Exec, libc::ENOENT) if program.exists() => Self::NoInterpreter(program),
             (Stage::Exec, libc::ENOENT | libc::ENOTDIR) => Self::NotFound(program),
             (Stage::Exec, libc::EACCES | libc::EPERM) => Self::NotExecutable(program),
-            (Stage::Exec, libc::ENOEXEC) => Self::NotAProgram(program),
-            (Stage::Exec, libc::E2BIG) => Self::TooLong(program),
+            (Stage::Exec, libc::ENOEXEC) => Self::ExecFormat(program),
+            (Stage::Exec, libc::E2BIG) => Self::ArgumentsTooLong(program),
             (Stage::Exec | Stage::Terminal, _) => Self::Exec { program, source },
-            (Stage::User, libc::EBUSY) => Self::UserTaken { user: what },
-            (Stage::User, _) if crate::sys::user_id() == 0 => Self::SetUser { user: what, source },
+            (Stage::User, libc::EBUSY) => Self::UserIdInUse { user: context },
+            (Stage::User, _) if crate::sys::effective_uid() == 0 => Self::SetUser { user: context, source },
             (Stage::User, _) => Self::NotRoot { user: spec.user.clone().unwrap_or_default() },
             (Stage::WorkingDirectory, _) => {
                 Self::WorkingDirectory { directory: spec.working_directory.clone(), source }
             }
-            (Stage::Cgroup, _) => Self::Cgroup { what, source },
+            (Stage::Cgroup, _) => Self::Cgroup { setting: context, source },
             (Stage::Log, _) => Self::Log { directory: spec.log.directory.clone(), source },
             (Stage::State, _) => Self::State { directory: spec.state_directory.clone(), source },
-            (Stage::Rlimit, _) => Self::Rlimit(what),
-            (Stage::Fork, _) => Self::Fork { what, source },
-            (Stage::Network, _) => Self::Network { what, source },
-            (Stage::Launcher, _) => Self::Launcher(what),
-            (Stage::Runtime, _) => Self::Runtime(what),
-            (Stage::Spec, _) => Self::Refused(what),
+            (Stage::Rlimit, _) => Self::Rlimit(context),
+            (Stage::Fork, _) => Self::Fork { step: context, source },
+            (Stage::Network, _) => Self::Network { path: context, source },
+            (Stage::Launcher, _) => Self::Launcher(context),
+            (Stage::Runtime, _) => Self::Runtime(context),
+            (Stage::Spec, _) => Self::Refused(context),
         }
     }
 }
 
 /// Converts the `errno` of an executor's report. Zero means that there is none, and would be displayed as "Success".
-pub(crate) fn reported_error(errno: i32) -> io::Error {
+pub(crate) fn error_from_errno(errno: i32) -> io::Error {
     if errno == 0 { io::ErrorKind::InvalidInput.into() } else { io::Error::from_raw_os_error(errno) }
 }

@@ -17,7 +17,7 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-fn code(result: libc::c_int) -> io::Result<()> {
+fn check_error_code(result: libc::c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(result)) }
 }
 
@@ -42,9 +42,9 @@ pub fn spawn(program: &Path, arguments: &[&str], descriptors: &[Option<&OwnedFd>
     // SAFETY: both structures are initialised before use and destroyed after; all strings and arrays outlive the call.
     unsafe {
         let mut actions = std::mem::zeroed();
-        code(libc::posix_spawn_file_actions_init(&mut actions))?;
+        check_error_code(libc::posix_spawn_file_actions_init(&mut actions))?;
         let mut attributes = std::mem::zeroed();
-        if let Err(error) = code(libc::posix_spawnattr_init(&mut attributes)) {
+        if let Err(error) = check_error_code(libc::posix_spawnattr_init(&mut attributes)) {
             libc::posix_spawn_file_actions_destroy(&mut actions);
             return Err(error);
         }
@@ -53,22 +53,37 @@ pub fn spawn(program: &Path, arguments: &[&str], descriptors: &[Option<&OwnedFd>
             for (target, source) in sources.iter().enumerate() {
                 let target = target as i32;
                 match source {
-                    Some(fd) => code(libc::posix_spawn_file_actions_adddup2(&mut actions, fd.as_raw_fd(), target))?,
+                    Some(fd) => {
+                        check_error_code(libc::posix_spawn_file_actions_adddup2(&mut actions, fd.as_raw_fd(), target))?
+                    }
                     None => {
                         let null = c"/dev/null".as_ptr();
-                        code(libc::posix_spawn_file_actions_addopen(&mut actions, target, null, libc::O_RDWR, 0))?;
+                        check_error_code(libc::posix_spawn_file_actions_addopen(
+                            &mut actions,
+                            target,
+                            null,
+                            libc::O_RDWR,
+                            0,
+                        ))?;
                     }
                 }
             }
-            code(libc::posix_spawn_file_actions_addchdir_np(&mut actions, c"/".as_ptr()))?;
+            check_error_code(libc::posix_spawn_file_actions_addchdir_np(&mut actions, c"/".as_ptr()))?;
             let mut set = std::mem::zeroed();
             libc::sigemptyset(&mut set);
-            code(libc::posix_spawnattr_setsigmask(&mut attributes, &set))?;
+            check_error_code(libc::posix_spawnattr_setsigmask(&mut attributes, &set))?;
             libc::sigfillset(&mut set);
-            code(libc::posix_spawnattr_setsigdefault(&mut attributes, &set))?;
+            check_error_code(libc::posix_spawnattr_setsigdefault(&mut attributes, &set))?;
             let flags = libc::POSIX_SPAWN_SETSIGMASK | libc::POSIX_SPAWN_SETSIGDEF;
-            code(libc::posix_spawnattr_setflags(&mut attributes, flags as libc::c_short))?;
-            code(libc::posix_spawn(&mut pid, program.as_ptr(), &actions, &attributes, argv.as_ptr(), env.as_ptr()))
+            check_error_code(libc::posix_spawnattr_setflags(&mut attributes, flags as libc::c_short))?;
+            check_error_code(libc::posix_spawn(
+                &mut pid,
+                program.as_ptr(),
+                &actions,
+                &attributes,
+                argv.as_ptr(),
+                env.as_ptr(),
+            ))
         })();
         libc::posix_spawnattr_destroy(&mut attributes);
         libc::posix_spawn_file_actions_destroy(&mut actions);
@@ -82,28 +97,28 @@ fn duplicate_above(fd: &OwnedFd, minimum: i32) -> io::Result<OwnedFd> {
 }
 
 /// Opens a pidfd, which becomes readable when the process exits. An unreaped child's ID cannot be reused.
-pub fn process_descriptor(pid: i32) -> io::Result<OwnedFd> {
+pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers only; the new descriptor has no other owner.
     unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32)?)) }
 }
 
 /// Registers a descriptor with the async reactor.
-pub fn watch(fd: OwnedFd) -> io::Result<AsyncFd<File>> {
+pub fn register_async_fd(fd: OwnedFd) -> io::Result<AsyncFd<File>> {
     // SAFETY: a File owns its descriptor, returns the same one each time and closes it only when it is dropped.
     unsafe { AsyncFd::register(File::from(fd)) }.map_err(io::Error::from)
 }
 
 /// Reaps a child and returns its exit code and its signal or 0. Returns `None` while it is running.
 pub fn reap(pid: i32) -> io::Result<Option<(i32, i32)>> {
-    wait_for(pid, libc::WNOHANG)
+    waitpid(pid, libc::WNOHANG)
 }
 
 /// Waits for a child that is about to exit.
 pub fn wait(pid: i32) -> io::Result<Option<(i32, i32)>> {
-    wait_for(pid, 0)
+    waitpid(pid, 0)
 }
 
-fn wait_for(pid: i32, flags: i32) -> io::Result<Option<(i32, i32)>> {
+fn waitpid(pid: i32, flags: i32) -> io::Result<Option<(i32, i32)>> {
     let mut status = 0;
     // SAFETY: the pointer is to a live local.
     match check(unsafe { libc::waitpid(pid, &mut status, flags) })? {
@@ -122,12 +137,12 @@ pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, 
     let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
     let open_in_task = || {
         // Check the file before opening it, because a container may have put anything there.
-        let found = open(Path::new(&format!("/proc/{pid}/root/dev/pts/ptmx")), libc::O_PATH | libc::O_NOFOLLOW).ok()?;
-        let is_terminal = file_system(&found).ok()? == libc::DEVPTS_SUPER_MAGIC;
-        is_terminal.then(|| open(Path::new(&format!("/proc/self/fd/{}", found.as_raw_fd())), flags).ok())?
+        let ptmx = open(Path::new(&format!("/proc/{pid}/root/dev/pts/ptmx")), libc::O_PATH | libc::O_NOFOLLOW).ok()?;
+        let is_terminal = file_system_magic(&ptmx).ok()? == libc::DEVPTS_SUPER_MAGIC;
+        is_terminal.then(|| open(Path::new(&format!("/proc/self/fd/{}", ptmx.as_raw_fd())), flags).ok())?
     };
     let master = OwnedFd::from(open_in_task().map_or_else(|| open(Path::new("/dev/ptmx"), flags), Ok)?);
-    let (unlocked, size): (libc::c_int, _) = (0, window(rows, columns));
+    let (unlocked, size): (libc::c_int, _) = (0, winsize(rows, columns));
     // SAFETY: the first two ioctls read live locals of the types that they expect; the last takes flags, and the
     // descriptor it returns has no other owner.
     let slave = unsafe {
@@ -140,65 +155,65 @@ pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, 
 }
 
 /// Returns the magic number of a file's file system.
-fn file_system(file: &File) -> io::Result<libc::c_long> {
+fn file_system_magic(file: &File) -> io::Result<libc::c_long> {
     // SAFETY: statfs is plain data for which zero is valid; the pointer is to a live local.
-    let found = unsafe {
-        let mut found: libc::statfs = std::mem::zeroed();
-        check(libc::fstatfs(file.as_raw_fd(), &mut found))?;
-        found
+    let stat = unsafe {
+        let mut stat: libc::statfs = std::mem::zeroed();
+        check(libc::fstatfs(file.as_raw_fd(), &mut stat))?;
+        stat
     };
-    Ok(found.f_type)
+    Ok(stat.f_type)
 }
 
 /// Sets a terminal's size.
 pub fn resize_terminal(master: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
-    let size = window(rows, columns);
+    let size = winsize(rows, columns);
     // SAFETY: the pointer is to a live local of the type that this ioctl reads.
     check(unsafe { libc::ioctl(master.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &size) }).map(drop)
 }
 
-fn window(rows: u16, columns: u16) -> libc::winsize {
+fn winsize(rows: u16, columns: u16) -> libc::winsize {
     libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }
 }
 
 /// Returns this process's effective user ID.
-pub fn user_id() -> u32 {
+pub fn effective_uid() -> u32 {
     // SAFETY: no arguments.
     unsafe { libc::geteuid() }
 }
 
 /// Returns all resource limits of this process.
 pub fn resource_limits() -> Vec<Rlimit> {
-    let read = |number: u32| {
+    let read = |resource: u32| {
         let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
         // SAFETY: the pointer is to a live local.
-        check(unsafe { libc::getrlimit(number as _, &mut limit) }).ok()?;
-        Some(Rlimit { number, soft: limit.rlim_cur, hard: limit.rlim_max })
+        check(unsafe { libc::getrlimit(resource as _, &mut limit) }).ok()?;
+        Some(Rlimit { resource, soft: limit.rlim_cur, hard: limit.rlim_max })
     };
     (0..16).filter_map(read).collect()
 }
 
 /// Returns a process's open file limit. A `pid` of 0 means this process.
-fn open_files(pid: i32) -> Option<Rlimit> {
+fn nofile_limit(pid: i32) -> Option<Rlimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: null sets nothing, and the other pointer is to a live local.
     check(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, std::ptr::null(), &mut limit) }).ok()?;
-    Some(Rlimit { number: libc::RLIMIT_NOFILE, soft: limit.rlim_cur, hard: limit.rlim_max })
+    Some(Rlimit { resource: libc::RLIMIT_NOFILE, soft: limit.rlim_cur, hard: limit.rlim_max })
 }
 
 /// Raises this process's open file limit to the hard limit, and returns the previous limit if it was lower. Tasks get
 /// the previous one, because some programs iterate over all possible descriptors.
 pub fn raise_nofile_limit() -> Option<Rlimit> {
-    let before = open_files(0).filter(|limit| limit.soft < limit.hard)?;
-    let raised = libc::rlimit { rlim_cur: before.hard, rlim_max: before.hard };
+    let previous = nofile_limit(0).filter(|limit| limit.soft < limit.hard)?;
+    let raised = libc::rlimit { rlim_cur: previous.hard, rlim_max: previous.hard };
     // SAFETY: the pointer is to a live local.
     check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raised) }).ok()?;
-    Some(before)
+    Some(previous)
 }
 
 /// Returns the open file limit for an exec session if the task's limit is lower than this process's.
-pub fn exec_nofile_limit(task: i32) -> Option<Rlimit> {
-    let (task_limit, agent_limit) = (open_files(task)?, open_files(0)?);
+pub fn exec_nofile_limit(task_pid: i32) -> Option<Rlimit> {
+    let (task_limit, agent_limit) = (nofile_limit(task_pid)?, nofile_limit(0)?);
     (task_limit.soft < agent_limit.soft).then_some(Rlimit { soft: task_limit.soft, ..agent_limit })
 }
 
@@ -218,19 +233,21 @@ pub struct UserEntry {
 /// Looks up a user by name.
 pub fn user_by_name(name: &str) -> io::Result<Option<UserEntry>> {
     let Ok(name) = CString::new(name) else { return Ok(None) };
-    // SAFETY: the arguments are those that `user` passes through, valid for the call.
-    user(|entry, buffer, length, result| unsafe { libc::getpwnam_r(name.as_ptr(), entry, buffer, length, result) })
+    // SAFETY: the arguments are those that `lookup_user` passes through, valid for the call.
+    lookup_user(|entry, buffer, length, result| unsafe {
+        libc::getpwnam_r(name.as_ptr(), entry, buffer, length, result)
+    })
 }
 
 /// Looks up a user by ID.
 pub fn user_by_id(uid: u32) -> io::Result<Option<UserEntry>> {
     // SAFETY: as in `user_by_name`.
-    user(|entry, buffer, length, result| unsafe { libc::getpwuid_r(uid, entry, buffer, length, result) })
+    lookup_user(|entry, buffer, length, result| unsafe { libc::getpwuid_r(uid, entry, buffer, length, result) })
 }
 
 type Lookup<'a, T> = dyn Fn(*mut T, *mut libc::c_char, usize, *mut *mut T) -> libc::c_int + 'a;
 
-fn user(
+fn lookup_user(
     lookup: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut libc::passwd) -> libc::c_int,
 ) -> io::Result<Option<UserEntry>> {
     // SAFETY: the entry was filled in by the call, and its strings are in the buffer that lives until they are copied.
@@ -255,7 +272,7 @@ pub fn group_by_name(name: &str) -> io::Result<Option<u32>> {
 }
 
 /// Queries the user database, growing the buffer until the entry fits.
-fn with_buffer<T, R>(lookup: &Lookup<'_, T>, take: impl Fn(&T) -> R) -> io::Result<Option<R>> {
+fn with_buffer<T, R>(lookup: &Lookup<'_, T>, extract: impl Fn(&T) -> R) -> io::Result<Option<R>> {
     let mut buffer: Vec<libc::c_char> = vec![0; 1024];
     loop {
         // SAFETY: passwd and group are plain data for which zero is valid; `lookup` gets pointers to live memory and
@@ -268,7 +285,7 @@ fn with_buffer<T, R>(lookup: &Lookup<'_, T>, take: impl Fn(&T) -> R) -> io::Resu
                 libc::EINTR => {}
                 // The C library reports a missing entry with any of these.
                 0 | libc::ENOENT | libc::ESRCH if result.is_null() => return Ok(None),
-                0 => return Ok(Some(take(&entry))),
+                0 => return Ok(Some(extract(&entry))),
                 error => return Err(io::Error::from_raw_os_error(error)),
             }
         }
@@ -276,7 +293,7 @@ fn with_buffer<T, R>(lookup: &Lookup<'_, T>, take: impl Fn(&T) -> R) -> io::Resu
 }
 
 /// The supplementary groups of a user, its primary one included.
-pub fn groups_of(name: &OsStr, gid: u32) -> io::Result<Vec<u32>> {
+pub fn group_list(name: &OsStr, gid: u32) -> io::Result<Vec<u32>> {
     let name = c_string(name.as_bytes())?;
     let mut groups = vec![0; 64];
     loop {
@@ -299,8 +316,8 @@ pub fn groups_of(name: &OsStr, gid: u32) -> io::Result<Vec<u32>> {
 pub fn has_mount_api() -> bool {
     // SAFETY: the kernel rejects the descriptor before it reads anything.
     let result = unsafe {
-        let none = std::ptr::null::<libc::c_void>();
-        libc::syscall(libc::SYS_mount_setattr, -1, none, 0, none, 0_usize)
+        let null = std::ptr::null::<libc::c_void>();
+        libc::syscall(libc::SYS_mount_setattr, -1, null, 0, null, 0_usize)
     };
     result >= 0 || io::Error::last_os_error().raw_os_error() != Some(libc::ENOSYS)
 }
@@ -322,11 +339,11 @@ mod tests {
     #[test]
     fn raising_the_nofile_limit_returns_the_previous_one() {
         raise_nofile_limit();
-        let max = open_files(0).unwrap();
+        let max = nofile_limit(0).unwrap();
         let lower = libc::rlimit { rlim_cur: max.hard - 1, rlim_max: max.hard };
         // SAFETY: the pointer is to a live local.
         check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &lower) }).unwrap();
         assert_eq!(raise_nofile_limit(), Some(Rlimit { soft: max.hard - 1, ..max }));
-        assert_eq!((open_files(0), raise_nofile_limit()), (Some(max), None));
+        assert_eq!((nofile_limit(0), raise_nofile_limit()), (Some(max), None));
     }
 }

@@ -18,23 +18,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nomadd_executor::spec::{Cgroup, Owner, UnitHierarchy, UnitSpec};
+use nomadd_executor::spec::{Cgroup, CgroupOwner, UnitHierarchy, UnitSpec};
 use nomadd_runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::{OwnedObjectPath, Variant};
 
-use crate::cgroup::{self, Cgroups, Controller, ControllerRoot, Enforcement, Hierarchies, Plan};
+use crate::cgroup::{self, CgroupPlan, Cgroups, Controller, ControllerRoot, Enforcement, Hierarchies};
 use crate::connection::Parentage;
 use crate::direct::{Config, SetupError};
 use crate::executor_manager::{self, ExecutorManager};
-use crate::process::{AdoptError, Adopted, Handle, LossReason, Supervisor};
+use crate::process::{AdoptError, AdoptOutcome, Handle, LossReason, Supervisor};
 use crate::spec::{Limits, ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::sys;
-use bus::{Attempts, Bus, unreadable};
-use manager::Manager;
+use bus::{Attempts, Bus, invalid_response};
+use manager::ServiceManager;
 use name::ParentSlice;
-use properties::{Host, Placement, Version};
+use properties::{CgroupVersion, HostState, UnitPlacement};
 
 pub use bus::BusError;
 
@@ -56,7 +56,7 @@ pub enum SystemdError {
     NoManager(u32),
     /// The parent is not a slice.
     #[error("the cgroup parent {0:?} is not a slice: a name like nomad.slice, or a.slice/a-b.slice, is expected")]
-    Parent(String),
+    InvalidParent(String),
     /// D-Bus is unreachable.
     #[error(
         "systemd cannot be reached over D-Bus (install the package dbus, or dbus-user-session if the agent is not \
@@ -68,10 +68,10 @@ pub enum SystemdError {
         "D-Bus cannot pass a socket to systemd; older SELinux policies forbid that (update the package \
          selinux-policy)"
     )]
-    Sockets(#[source] BusError),
+    FdPassing(#[source] BusError),
     /// The slices' drop-in files cannot be written.
     #[error("cannot write {}", path.display())]
-    Settings {
+    DropIn {
         /// The file.
         path: PathBuf,
         /// The underlying error.
@@ -86,20 +86,20 @@ pub enum SystemdError {
 /// The systemd supervisor. Share it through an `Arc`.
 pub struct Systemd {
     executors: ExecutorManager,
-    manager: Manager,
+    manager: ServiceManager,
     bus: Bus,
     slice: ParentSlice,
     hierarchies: Hierarchies,
-    version: Version,
+    cgroup_version: CgroupVersion,
     enforcement: Enforcement,
     /// Whether an allocation's slice can be created with its CPU weight.
     supports_slice_weights: bool,
     /// The v1 cpuset hierarchy, which systemd does not manage.
-    cores: Option<Cgroups>,
+    cpuset_cgroups: Option<Cgroups>,
     /// The resource limits that tasks would inherit if the agent spawned them.
     rlimits: Vec<Rlimit>,
     /// The agent's own service unit, if it runs as one.
-    agent: Option<String>,
+    agent_service: Option<String>,
     /// Whether the agent's service is stopping. systemd would delay a unit ordered before it until the stop has
     /// finished.
     is_agent_stopping: AtomicBool,
@@ -108,32 +108,34 @@ pub struct Systemd {
 impl Systemd {
     /// Checks that tasks can run as units on this host, and prepares their slices.
     pub async fn connect(config: &Config, runtime: Runtime) -> Result<Self, SystemdError> {
-        let manager = Manager::detect()?;
+        let manager = ServiceManager::detect()?;
         let parent = &config.cgroup_parent;
-        let slice = ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::Parent(parent.clone()))?;
+        let slice = ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::InvalidParent(parent.clone()))?;
         let executors = ExecutorManager::new(config, runtime.clone())?;
         let (bus, release) = Bus::connect(&manager, runtime).await?;
         if let Ok((_agent_socket, executor_socket)) = executor_manager::control_sockets() {
-            bus.probe_fd_passing(&executor_socket).await.map_err(SystemdError::Sockets)?;
+            bus.probe_fd_passing(&executor_socket).await.map_err(SystemdError::FdPassing)?;
         }
-        if write_settings(&manager, &slice)? && bus.unit(&slice.unit()).await.is_ok() {
+        if write_drop_ins(&manager, &slice)? && bus.unit_path(&slice.unit()).await.is_ok() {
             // Tasks of an earlier release keep the slice loaded, so it needs a reload to pick up its drop-ins.
-            drop(bus.manager("Reload", &()).await);
+            drop(bus.call_manager("Reload", &()).await);
         }
-        manager.warn();
+        manager.warn_if_not_lingering();
         let hierarchies = manager.hierarchies();
-        let version = match hierarchies.root_of(Controller::Memory) {
-            Some(ControllerRoot::V1(_)) => Version::One,
-            _ => Version::Two,
+        let cgroup_version = match hierarchies.root_of(Controller::Memory) {
+            Some(ControllerRoot::V1(_)) => CgroupVersion::Legacy,
+            _ => CgroupVersion::Unified,
         };
-        let cores = hierarchies.cpuset_only().map(|processors| Cgroups::prepare(processors, parent));
-        let enforcement = enforcement(&hierarchies, cores.as_ref());
+        let cpuset_cgroups =
+            hierarchies.cpuset_only().map(|cpuset_hierarchy| Cgroups::prepare(cpuset_hierarchy, parent));
+        let enforcement = enforcement(&hierarchies, cpuset_cgroups.as_ref());
         for (controller, reason) in enforcement.missing() {
             tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
         }
-        tracing::info!(release, ?version, slice = parent, "tasks run as systemd units");
+        tracing::info!(release, ?cgroup_version, slice = parent, "tasks run as systemd units");
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let (agent, rlimits) = (name::own_service(&cgroups, &manager).map(str::to_owned), sys::resource_limits());
+        let (agent_service, rlimits) =
+            (name::own_service(&cgroups, &manager).map(str::to_owned), sys::resource_limits());
         let (supports_slice_weights, is_agent_stopping) = (supports_slice_weights(&release), AtomicBool::new(false));
         Ok(Self {
             executors,
@@ -141,70 +143,70 @@ impl Systemd {
             bus,
             slice,
             hierarchies,
-            version,
+            cgroup_version,
             enforcement,
             supports_slice_weights,
-            cores,
+            cpuset_cgroups,
             rlimits,
-            agent,
+            agent_service,
             is_agent_stopping,
         })
     }
 
     /// Plans the cgroups for the executor's specification.
-    fn cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<executor_manager::Cgroups, StartError> {
+    fn plan_cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<executor_manager::TaskCgroups, StartError> {
         if let Some(cgroup_override) = &spec.cgroup_override {
-            return Ok(executor_manager::Cgroups {
-                own: cgroup::named(&self.hierarchies, cgroup_override)?,
+            return Ok(executor_manager::TaskCgroups {
+                plan: cgroup::for_override(&self.hierarchies, cgroup_override)?,
                 unit: None,
             });
         }
-        let cores = Limits { cores: spec.limits.cores.clone(), ..Limits::default() };
-        let own = match &self.cores {
-            Some(cgroups) if cores.cores.is_some() => cgroups.plan(&spec.id, &cores, None)?,
+        let core_limits = Limits { cores: spec.limits.cores.clone(), ..Limits::default() };
+        let plan = match &self.cpuset_cgroups {
+            Some(cgroups) if core_limits.cores.is_some() => cgroups.plan(&spec.id, &core_limits, None)?,
             _ => {
-                cgroup::check_cores(&cores)?;
-                Plan::default()
+                cgroup::check_cores(&core_limits)?;
+                CgroupPlan::default()
             }
         };
         let roots = self.hierarchies.unit_hierarchies(&spec.limits);
         let hierarchies =
             roots.into_iter().map(|(controller, root, settings)| UnitHierarchy { controller, root, settings });
         let unit = UnitSpec { name: unit.to_owned(), hierarchies: hierarchies.collect() };
-        Ok(executor_manager::Cgroups { own, unit: Some(unit) })
+        Ok(executor_manager::TaskCgroups { plan, unit: Some(unit) })
     }
 
     /// Starts the task under this unit name. Returns `None` if the name belongs to something else.
-    async fn start_as(&self, unit: &str, spec: &ProcessSpec) -> Result<Option<Handle>, StartError> {
-        let cgroups = self.cgroups(spec, unit)?;
-        let plan = cgroups.own.clone();
-        let started = self.start_unit(unit, cgroups, spec).await;
-        if !matches!(started, Ok(Some(_))) {
-            self.executors.discard(plan).await;
+    async fn start_with_unit_name(&self, unit: &str, spec: &ProcessSpec) -> Result<Option<Handle>, StartError> {
+        let cgroups = self.plan_cgroups(spec, unit)?;
+        let plan = cgroups.plan.clone();
+        let result = self.start_unit(unit, cgroups, spec).await;
+        if !matches!(result, Ok(Some(_))) {
+            self.executors.remove_planned_cgroups(plan).await;
         }
-        started
+        result
     }
 
     async fn start_unit(
         &self,
         unit: &str,
-        cgroups: executor_manager::Cgroups,
+        cgroups: executor_manager::TaskCgroups,
         spec: &ProcessSpec,
     ) -> Result<Option<Handle>, StartError> {
         let (host_info, task, name) = (self.executors.host_info(), spec.clone(), unit.to_owned());
         let prepared = self.executors.pool.run(move || {
-            let frame = ExecutorManager::frame(host_info, cgroups, &task)?;
-            let state = |source| StartError::State { directory: task.state_directory.clone(), source };
-            fs::write(task.state_directory.join(UNIT_FILE), name).map_err(state)?;
+            let frame = ExecutorManager::prepare_spec_frame(host_info, cgroups, &task)?;
+            let state_error = |source| StartError::State { directory: task.state_directory.clone(), source };
+            fs::write(task.state_directory.join(UNIT_FILE), name).map_err(state_error)?;
             executor_manager::control_sockets()
                 .map(|(agent_socket, executor_socket)| (frame, agent_socket, executor_socket))
-                .map_err(state)
+                .map_err(state_error)
         });
         let (frame, agent_socket, executor_socket) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
-        let slice = self.slice.of_allocation(&spec.id.allocation);
+        let slice = self.slice.for_allocation(&spec.id.allocation);
         let deadline = Instant::now() + REMOVAL_TIMEOUT;
-        let agent = self.agent.as_deref().filter(|_| !self.is_agent_stopping.load(Ordering::Acquire));
-        let mut placement = Placement { slice: &slice, agent, host: Host::Up };
+        let agent_service = self.agent_service.as_deref().filter(|_| !self.is_agent_stopping.load(Ordering::Acquire));
+        let mut placement = UnitPlacement { slice: &slice, agent_service, host_state: HostState::Running };
         let weighted_slice = self.supports_slice_weights.then(|| (slice.as_str(), properties::for_slice(&spec.limits)));
         let mut auxiliary: Vec<_> = weighted_slice.into_iter().collect();
         loop {
@@ -213,25 +215,29 @@ impl Systemd {
                 &self.manager,
                 &self.executors.executor,
                 placement,
-                self.version,
+                self.cgroup_version,
                 &executor_socket,
             );
             // Use mode `replace`, because the slice may be stopping after its last task has exited.
             let body = (unit, "replace", properties, &auxiliary);
-            let (result, attempts) = self.bus.manager("StartTransientUnit", &body).await;
+            let (result, attempts) = self.bus.call_manager("StartTransientUnit", &body).await;
             match result {
                 Ok(_) => break,
                 // Another task of the allocation is running, or has just exited.
-                Err(error) if error.is("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
-                Err(error) if error.is("UnitExists") => match (self.belongs_to_task(unit, &spec.id).await, attempts) {
-                    // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
-                    (Some(true), Attempts::Several) => break,
-                    (Some(true) | None, _) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-                    _ => return Ok(None),
-                },
+                Err(error) if error.has_name("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
+                Err(error) if error.has_name("UnitExists") => {
+                    match (self.belongs_to_task(unit, &spec.id).await, attempts) {
+                        // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
+                        (Some(true), Attempts::Retried) => break,
+                        (Some(true) | None, _) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+                        _ => return Ok(None),
+                    }
+                }
                 // The host is shutting down, and a unit with default dependencies would cancel the shutdown.
-                Err(error) if error.is("TransactionIsDestructive") && placement.host == Host::Up => {
-                    placement.host = Host::ShuttingDown;
+                Err(error)
+                    if error.has_name("TransactionIsDestructive") && placement.host_state == HostState::Running =>
+                {
+                    placement.host_state = HostState::ShuttingDown;
                 }
                 Err(source) => return Err(StartError::Systemd { unit: unit.to_owned(), source }),
             }
@@ -241,16 +247,16 @@ impl Systemd {
         if auxiliary.is_empty() {
             // The slice already existed or was created without its weight. It cannot disappear now, because the
             // executor is waiting for its specification.
-            let share = (slice.as_str(), true, properties::for_slice(&spec.limits));
-            if let Err(error) = self.bus.manager("SetUnitProperties", &share).await.0 {
+            let weight_request = (slice.as_str(), true, properties::for_slice(&spec.limits));
+            if let Err(error) = self.bus.call_manager("SetUnitProperties", &weight_request).await.0 {
                 tracing::warn!(%slice, %error, "cannot set the CPU weight of an allocation's slice");
             }
         }
-        let exited_early = || StartError::Unit { unit: unit.to_owned() };
-        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &frame, spec, Parentage::Foreign)).await {
+        let exited_early = || StartError::UnitExited { unit: unit.to_owned() };
+        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &frame, spec, Parentage::Adopted)).await {
             Ok(result) => result?.ok_or_else(exited_early).map(Some),
             Err(_) => {
-                self.kill(unit).await;
+                self.kill_unit(unit).await;
                 Err(exited_early())
             }
         }
@@ -258,18 +264,18 @@ impl Systemd {
 
     /// Returns whether a unit belongs to this task, or `None` if it is gone or cannot be queried.
     async fn belongs_to_task(&self, unit: &str, id: &TaskHandleId) -> Option<bool> {
-        let fields = self.fields(unit).await.ok()?;
-        let has = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
-        Some(has("NOMAD_ALLOC_ID", &id.allocation) && has("NOMAD_TASK", &id.task))
+        let fields = self.unit_journal_fields(unit).await.ok()?;
+        let has_field = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
+        Some(has_field("NOMAD_ALLOC_ID", &id.allocation) && has_field("NOMAD_TASK", &id.task))
     }
 
     /// Returns the unit's extra journal fields.
-    async fn fields(&self, unit: &str) -> Result<BTreeMap<String, String>, BusError> {
+    async fn unit_journal_fields(&self, unit: &str) -> Result<BTreeMap<String, String>, BusError> {
         let property = "LogExtraFields";
-        let response = self.bus.property(unit, "org.freedesktop.systemd1.Service", property).await?;
+        let response = self.bus.get_property(unit, "org.freedesktop.systemd1.Service", property).await?;
         let body = response.body();
-        let value: Variant<'_> = body.deserialize().map_err(unreadable(property))?;
-        let fields = Vec::<Vec<u8>>::try_from(value).map_err(|error| unreadable(property)(error))?;
+        let value: Variant<'_> = body.deserialize().map_err(invalid_response(property))?;
+        let fields = Vec::<Vec<u8>>::try_from(value).map_err(|error| invalid_response(property)(error))?;
         let split = |field: &Vec<u8>| {
             let text = String::from_utf8_lossy(field).into_owned();
             text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -278,43 +284,43 @@ impl Systemd {
     }
 
     /// Kills all of a unit's processes and waits until the unit is unloaded.
-    async fn kill(&self, unit: &str) {
-        let (killed, _) = self.bus.manager("KillUnit", &(unit, "all", libc::SIGKILL)).await;
-        match killed {
-            Err(error) if error.is("NoSuchUnit") => return,
+    async fn kill_unit(&self, unit: &str) {
+        let (kill_result, _) = self.bus.call_manager("KillUnit", &(unit, "all", libc::SIGKILL)).await;
+        match kill_result {
+            Err(error) if error.has_name("NoSuchUnit") => return,
             Err(error) => tracing::debug!(unit, %error, "cannot kill a unit; stopping it"),
             Ok(_) => {}
         }
-        let (stopped, _) = self.bus.manager("StopUnit", &(unit, "replace")).await;
+        let (stop_result, _) = self.bus.call_manager("StopUnit", &(unit, "replace")).await;
         let deadline = Instant::now() + REMOVAL_TIMEOUT;
         while Instant::now() < deadline {
-            match self.bus.unit(unit).await {
-                Err(error) if error.is("NoSuchUnit") => return,
+            match self.bus.unit_path(unit).await {
+                Err(error) if error.has_name("NoSuchUnit") => return,
                 _ => {
                     // A unit killed by a signal stays loaded as failed, unless its `CollectMode` says otherwise.
-                    drop(self.bus.manager("ResetFailedUnit", &(unit,)).await);
+                    drop(self.bus.call_manager("ResetFailedUnit", &(unit,)).await);
                     sleep(Duration::from_millis(20)).await;
                 }
             }
         }
-        let error = stopped.err().map(|error| error.to_string()).unwrap_or_default();
+        let error = stop_result.err().map(|error| error.to_string()).unwrap_or_default();
         tracing::warn!(unit, error, "a killed unit is still loaded");
     }
 
     /// Lists the loaded units that match a pattern.
-    async fn units(&self, pattern: &str) -> Result<Vec<String>, BusError> {
+    async fn list_units(&self, pattern: &str) -> Result<Vec<String>, BusError> {
         type Unit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let method = "ListUnitsByPatterns";
-        let response = self.bus.manager(method, &(Vec::<&str>::new(), vec![pattern])).await.0?;
-        let units: Vec<Unit> = response.body().deserialize().map_err(unreadable(method))?;
+        let response = self.bus.call_manager(method, &(Vec::<&str>::new(), vec![pattern])).await.0?;
+        let units: Vec<Unit> = response.body().deserialize().map_err(invalid_response(method))?;
         Ok(units.into_iter().map(|(unit, ..)| unit).collect())
     }
 
     /// Returns whether another task of the allocation has a unit, or true if that cannot be determined.
     async fn has_sibling_units(&self, id: &TaskHandleId) -> bool {
-        let Ok(units) = self.units(&name::pattern(&id.allocation)).await else { return true };
+        let Ok(units) = self.list_units(&name::allocation_unit_pattern(&id.allocation)).await else { return true };
         for unit in units {
-            match self.fields(&unit).await {
+            match self.unit_journal_fields(&unit).await {
                 Ok(fields) if !is_sibling(&fields, id) => {}
                 // The unit has disappeared meanwhile.
                 Err(BusError::Refused { .. }) => {}
@@ -325,22 +331,26 @@ impl Systemd {
     }
 
     /// Lists the task units of unknown allocations: first this node's, then those of other nodes.
-    async fn orphaned_units(&self, node: &str, known: &BTreeSet<String>) -> Result<[Vec<String>; 2], BusError> {
+    async fn orphaned_units(
+        &self,
+        node: &str,
+        known_allocations: &BTreeSet<String>,
+    ) -> Result<[Vec<String>; 2], BusError> {
         let (mut this_node, mut other_nodes) = (Vec::new(), Vec::new());
         // Filter by name first, because querying the fields of hundreds of units would noticeably slow the agent's
         // start.
-        let known_short_ids: BTreeSet<String> = known.iter().map(|id| name::short(id)).collect();
-        let units = self.units(name::PATTERN).await?;
+        let known_short_ids: BTreeSet<String> = known_allocations.iter().map(|id| name::short_id(id)).collect();
+        let units = self.list_units(name::TASK_UNIT_PATTERN).await?;
         for unit in units
             .into_iter()
-            .filter(|unit| !name::allocation(unit).is_some_and(|short| known_short_ids.contains(short)))
+            .filter(|unit| !name::short_id_from_unit(unit).is_some_and(|short| known_short_ids.contains(short)))
         {
-            let Ok(fields) = self.fields(&unit).await else { continue };
+            let Ok(fields) = self.unit_journal_fields(&unit).await else { continue };
             let field = |name: &str| fields.get(name).cloned().unwrap_or_default();
             let unit_node = field("NOMAD_NODE_ID");
-            if !unit_node.is_empty() && !known.contains(&field("NOMAD_ALLOC_ID")) {
-                let found = if unit_node == node { &mut this_node } else { &mut other_nodes };
-                found.push(unit);
+            if !unit_node.is_empty() && !known_allocations.contains(&field("NOMAD_ALLOC_ID")) {
+                let list = if unit_node == node { &mut this_node } else { &mut other_nodes };
+                list.push(unit);
             }
         }
         Ok([this_node, other_nodes])
@@ -351,21 +361,21 @@ impl Systemd {
 impl Supervisor for Systemd {
     async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
         self.executors.add_default_rlimits(&mut spec);
-        let set: BTreeSet<u32> = spec.rlimits.iter().map(|limit| limit.number).collect();
-        spec.rlimits.extend(self.rlimits.iter().filter(|limit| !set.contains(&limit.number)));
-        let names = name::services(&spec.id, &spec.labels);
+        let configured: BTreeSet<u32> = spec.rlimits.iter().map(|limit| limit.resource).collect();
+        spec.rlimits.extend(self.rlimits.iter().filter(|limit| !configured.contains(&limit.resource)));
+        let names = name::service_names(&spec.id, &spec.labels);
         for unit in &names {
-            if let Some(handle) = self.start_as(unit, &spec).await? {
+            if let Some(handle) = self.start_with_unit_name(unit, &spec).await? {
                 return Ok(handle);
             }
         }
         let [unit, _] = names;
-        Err(StartError::UnitTaken { unit })
+        Err(StartError::UnitNameInUse { unit })
     }
 
-    async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError> {
+    async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<AdoptOutcome, AdoptError> {
         let adopted = self.executors.adopt(state_directory).await?;
-        if matches!(adopted, Adopted::Lost(LossReason::NeverStarted | LossReason::ExecutorDied)) {
+        if matches!(adopted, AdoptOutcome::Lost(LossReason::NeverStarted | LossReason::ExecutorDied)) {
             self.remove_leftovers(id, state_directory).await;
         }
         Ok(adopted)
@@ -376,29 +386,34 @@ impl Supervisor for Systemd {
     }
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
-        self.executors.end(state_directory).await;
+        self.executors.kill_task(state_directory).await;
         let file = state_directory.join(UNIT_FILE);
         let unit = self.executors.pool.run(move || fs::read_to_string(file)).await;
         if let Ok(Ok(unit)) = unit
             && self.belongs_to_task(&unit, id).await == Some(true)
         {
-            self.kill(&unit).await;
+            self.kill_unit(&unit).await;
         }
-        let control_directory = self.manager.control_directory(&self.slice.of_allocation(&id.allocation));
+        let control_directory = self.manager.control_directory(&self.slice.for_allocation(&id.allocation));
         // The directory rarely exists. systemd restores the slice's CPU weight from it on a reload.
         if control_directory.exists() && !self.has_sibling_units(id).await {
             drop(self.executors.pool.run(move || fs::remove_dir_all(control_directory)).await);
         }
-        let task_cgroup = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
-        let cgroups = self.cores.iter().flat_map(|cores| cores.directories(id)).map(task_cgroup).collect();
-        self.executors.remove(id, cgroups, state_directory).await;
+        let task_cgroup = |directory| Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() };
+        let cgroups = self
+            .cpuset_cgroups
+            .iter()
+            .flat_map(|cpuset_cgroups| cpuset_cgroups.directories(id))
+            .map(task_cgroup)
+            .collect();
+        self.executors.remove_task_state(id, cgroups, state_directory).await;
     }
 
-    async fn remove_orphans(&self, node: &str, known: &BTreeSet<String>) {
-        match self.orphaned_units(node, known).await {
+    async fn remove_orphans(&self, node: &str, known_allocations: &BTreeSet<String>) {
+        match self.orphaned_units(node, known_allocations).await {
             Ok([this_node, other_nodes]) => {
                 // A node without allocations may be a new node that replaces an earlier one on this host.
-                if known.is_empty() && !other_nodes.is_empty() {
+                if known_allocations.is_empty() && !other_nodes.is_empty() {
                     let units = other_nodes.join(" ");
                     tracing::warn!(
                         "tasks of another node are running on this host; if this agent started them with another \
@@ -407,7 +422,7 @@ impl Supervisor for Systemd {
                 }
                 for unit in this_node {
                     tracing::warn!(unit, "removing the unit of an unknown allocation");
-                    self.kill(&unit).await;
+                    self.kill_unit(&unit).await;
                 }
             }
             Err(error) => tracing::warn!(%error, "cannot list orphaned units"),
@@ -426,7 +441,7 @@ impl Supervisor for Systemd {
 /// Returns the agent's service if it has a private mount namespace. Task units and later agents would not see the
 /// mounts that it creates.
 pub(crate) fn service_with_private_mounts() -> Option<String> {
-    let manager = Manager::detect().ok().filter(|manager| *manager == Manager::System)?;
+    let manager = ServiceManager::detect().ok().filter(|manager| *manager == ServiceManager::System)?;
     let mounts = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     // If PID 1 cannot be inspected, assume the same namespace.
     let has_private_mounts = mounts("self")? != mounts("1")?;
@@ -436,47 +451,48 @@ pub(crate) fn service_with_private_mounts() -> Option<String> {
 
 /// Returns whether this systemd release (252 or later) can create a transient slice that also has drop-in files.
 fn supports_slice_weights(release: &str) -> bool {
-    let number = release.trim_start_matches('v').split(|letter: char| !letter.is_ascii_digit()).next();
+    let number = release.trim_start_matches('v').split(|character: char| !character.is_ascii_digit()).next();
     number.and_then(|number| number.parse::<u32>().ok()).is_some_and(|number| number >= 252)
 }
 
 /// Returns whether these journal fields belong to another task of the same allocation.
 fn is_sibling(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
-    let has = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
-    has("NOMAD_ALLOC_ID", &id.allocation) && !has("NOMAD_TASK", &id.task)
+    let has_field = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
+    has_field("NOMAD_ALLOC_ID", &id.allocation) && !has_field("NOMAD_TASK", &id.task)
 }
 
 /// Returns the enforced limits: those whose controller the host has, whether or not systemd manages it.
-fn enforcement(hierarchies: &Hierarchies, cores: Option<&Cgroups>) -> Enforcement {
+fn enforcement(hierarchies: &Hierarchies, cpuset_cgroups: Option<&Cgroups>) -> Enforcement {
     let mut missing = BTreeMap::new();
     for controller in Controller::ALL {
         if hierarchies.root_of(controller).is_none() {
             missing.insert(controller, format!("this host has no {controller} controller"));
         }
     }
-    missing.extend(cores.into_iter().flat_map(|cores| {
-        let missing_cpuset = cores.enforcement().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
+    missing.extend(cpuset_cgroups.into_iter().flat_map(|cpuset_cgroups| {
+        let missing_cpuset =
+            cpuset_cgroups.enforcement().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
         missing_cpuset.map(|(controller, reason)| (controller, reason.to_owned()))
     }));
-    Enforcement::without(missing, hierarchies.disks())
+    Enforcement::all_except(missing, hierarchies.detect_io_weight_support())
 }
 
 /// Writes the slices' drop-in files and returns whether any changed. An allocation's slice must stop with its last
 /// task, because systemd keeps empty slices forever. No slice may stop by itself at shutdown, because poststop tasks
 /// start then.
-fn write_settings(manager: &Manager, slice: &ParentSlice) -> Result<bool, SystemdError> {
-    const BEGIN: &str = "# Written by nomadd at each start.\n[Unit]\nDefaultDependencies=no\n";
-    const ALLOCATION: &str = "Description=nomadd: tasks of allocation %j\nStopWhenUnneeded=yes\n";
-    let (units, mut has_changed) = (manager.runtime_units(), false);
-    for (drop_in, text) in [(slice.drop_in_directory(), ALLOCATION), (slice.parent_drop_in_directory(), "")] {
+fn write_drop_ins(manager: &ServiceManager, slice: &ParentSlice) -> Result<bool, SystemdError> {
+    const HEADER: &str = "# Written by nomadd at each start.\n[Unit]\nDefaultDependencies=no\n";
+    const ALLOCATION_SETTINGS: &str = "Description=nomadd: tasks of allocation %j\nStopWhenUnneeded=yes\n";
+    let (units, mut has_changed) = (manager.runtime_unit_directory(), false);
+    for (drop_in, text) in [(slice.drop_in_directory(), ALLOCATION_SETTINGS), (slice.parent_drop_in_directory(), "")] {
         let drop_in = units.join(drop_in);
-        let (path, text) = (drop_in.join("50-nomadd.conf"), format!("{BEGIN}{text}"));
-        if fs::read_to_string(&path).is_ok_and(|found| found == text) {
+        let (path, text) = (drop_in.join("50-nomadd.conf"), format!("{HEADER}{text}"));
+        if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             continue;
         }
         fs::create_dir_all(&drop_in)
             .and_then(|()| fs::write(&path, text))
-            .map_err(|source| SystemdError::Settings { path, source })?;
+            .map_err(|source| SystemdError::DropIn { path, source })?;
         has_changed = true;
     }
     Ok(has_changed)
@@ -498,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_are_made_with_their_share_from_release_252_on() {
+    fn slice_weights_require_systemd_252() {
         for release in ["252.38-1~deb12u1", "v255.4-1.fc40", "257"] {
             assert!(supports_slice_weights(release), "{release}");
         }

@@ -15,7 +15,7 @@ use crate::cgroup::Controller;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Usage {
     /// When it was read.
-    pub at: Instant,
+    pub sampled_at: Instant,
     /// The total CPU time, in nanoseconds.
     pub cpu_total_ns: u64,
     /// The user CPU time, in nanoseconds.
@@ -42,14 +42,14 @@ pub struct Usage {
     pub pids: Vec<i32>,
     /// The controllers that provided data. Without the memory controller, memory is the sum of the processes' resident
     /// pages.
-    pub measured: Vec<Controller>,
+    pub measured_controllers: Vec<Controller>,
 }
 
 impl Usage {
     /// Returns an all-zero sample, as for mock tasks.
-    pub fn none(at: Instant) -> Self {
+    pub fn zero(sampled_at: Instant) -> Self {
         Self {
-            at,
+            sampled_at,
             cpu_total_ns: 0,
             cpu_user_ns: 0,
             cpu_system_ns: 0,
@@ -62,15 +62,15 @@ impl Usage {
             max_usage: 0,
             kernel: 0,
             pids: Vec::new(),
-            measured: Vec::new(),
+            measured_controllers: Vec::new(),
         }
     }
 
     /// Returns the total, user and system CPU use since an earlier sample, where 100 is one full core.
     pub fn cpu_percent_since(&self, earlier: &Self) -> (f64, f64, f64) {
-        let span = self.at.saturating_duration_since(earlier.at).as_nanos() as f64;
-        let percent = |now: u64, then: u64| {
-            if span > 0.0 { now.saturating_sub(then) as f64 * 100.0 / span } else { 0.0 }
+        let elapsed_ns = self.sampled_at.saturating_duration_since(earlier.sampled_at).as_nanos() as f64;
+        let percent = |now: u64, before: u64| {
+            if elapsed_ns > 0.0 { now.saturating_sub(before) as f64 * 100.0 / elapsed_ns } else { 0.0 }
         };
         (
             percent(self.cpu_total_ns, earlier.cpu_total_ns),
@@ -85,15 +85,15 @@ impl Usage {
 pub enum StatsError {
     /// The task has exited.
     #[error("the task has ended")]
-    Ended,
+    TaskExited,
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
 }
 
 /// Samples a task's usage from a few small files. `pid` is the task's main process.
-pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
-    let mut usage = Usage::none(at);
+pub fn read(cgroups: &[PathBuf], pid: i32, sampled_at: Instant) -> Usage {
+    let mut usage = Usage::zero(sampled_at);
     // Prefer the task's own cgroup. The unit's also includes the executor and the log files' page cache.
     for cgroup in cgroups {
         read_cpu(&mut usage, cgroup);
@@ -101,22 +101,22 @@ pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
         if usage.pids.is_empty() {
             // Any controller can list the processes.
             let members = CpuAcctController::new(cgroup.clone(), PathBuf::new()).procs().into_iter();
-            usage.pids = members.filter_map(|it| i32::try_from(it.pid).ok()).filter(|pid| *pid > 0).collect();
+            usage.pids = members.filter_map(|member| i32::try_from(member.pid).ok()).filter(|pid| *pid > 0).collect();
         }
     }
     if usage.pids.is_empty() {
         usage.pids = process_tree(pid);
     }
-    let missing = |controller| !usage.measured.contains(&controller);
+    let missing = |controller| !usage.measured_controllers.contains(&controller);
     let (no_cpu, no_memory) = (missing(Controller::Cpu), missing(Controller::Memory));
     if no_cpu || no_memory {
-        let sums = processes(&usage.pids);
+        let totals = sum_process_stats(&usage.pids);
         if no_cpu {
-            (usage.cpu_user_ns, usage.cpu_system_ns) = (sums.user_ns, sums.system_ns);
-            usage.cpu_total_ns = sums.user_ns + sums.system_ns;
+            (usage.cpu_user_ns, usage.cpu_system_ns) = (totals.user_ns, totals.system_ns);
+            usage.cpu_total_ns = totals.user_ns + totals.system_ns;
         }
         if no_memory {
-            (usage.rss, usage.usage) = (sums.resident, sums.resident);
+            (usage.rss, usage.usage) = (totals.resident, totals.resident);
         }
     }
     usage
@@ -124,12 +124,12 @@ pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
 
 fn read_cpu(usage: &mut Usage, cgroup: &Path) {
     // This applies to hosts with only cgroup v1.
-    let is_missing = !usage.measured.contains(&Controller::Cpu);
+    let is_missing = !usage.measured_controllers.contains(&Controller::Cpu);
     if is_missing && cgroup.join("cpuacct.usage").exists() {
         let account = CpuAcctController::new(cgroup.to_owned(), PathBuf::new()).cpuacct();
         usage.cpu_total_ns = account.usage;
         (usage.cpu_user_ns, usage.cpu_system_ns) = (account.usage_user, account.usage_sys);
-        usage.measured.push(Controller::Cpu);
+        usage.measured_controllers.push(Controller::Cpu);
     }
     // Both versions have this file, and cgroups-rs returns its text.
     let stat = CpuController::new(cgroup.to_owned(), PathBuf::new(), true).cpu().stat;
@@ -139,7 +139,7 @@ fn read_cpu(usage: &mut Usage, cgroup: &Path) {
         usage.cpu_total_ns = total * 1000;
         usage.cpu_user_ns = field("user_usec").unwrap_or(0) * 1000;
         usage.cpu_system_ns = field("system_usec").unwrap_or(0) * 1000;
-        usage.measured.push(Controller::Cpu);
+        usage.measured_controllers.push(Controller::Cpu);
     }
     // Version 2 counts microseconds, version 1 nanoseconds. A task and its unit have the same quota, so a sum would
     // count a period twice.
@@ -150,7 +150,7 @@ fn read_cpu(usage: &mut Usage, cgroup: &Path) {
 }
 
 fn read_memory(usage: &mut Usage, cgroup: &Path) {
-    if usage.measured.contains(&Controller::Memory) {
+    if usage.measured_controllers.contains(&Controller::Memory) {
         return;
     }
     // cgroups-rs reads a missing file as zero.
@@ -168,7 +168,7 @@ fn read_memory(usage: &mut Usage, cgroup: &Path) {
     } else {
         (stat.total_rss, stat.total_cache, stat.total_swap, controller.kmem_stat().usage_in_bytes)
     };
-    usage.measured.push(Controller::Memory);
+    usage.measured_controllers.push(Controller::Memory);
 }
 
 /// Lists a process and those descendants that have not been reparented.
@@ -184,27 +184,27 @@ pub(crate) fn process_tree(pid: i32) -> Vec<i32> {
 }
 
 #[derive(Default)]
-struct Sums {
+struct ProcessTotals {
     user_ns: u64,
     system_ns: u64,
     resident: u64,
 }
 
-fn processes(pids: &[i32]) -> Sums {
+fn sum_process_stats(pids: &[i32]) -> ProcessTotals {
     // Assumes a USER_HZ of 100 and 4 KiB pages. Other values would scale the result but cause no failure.
     const TICK_NS: u64 = 10_000_000;
-    const PAGE: u64 = 4096;
-    let mut sums = Sums::default();
+    const PAGE_BYTES: u64 = 4096;
+    let mut totals = ProcessTotals::default();
     for pid in pids {
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
         let Some((_, rest)) = stat.rsplit_once(')') else { continue };
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
         let field = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-        sums.user_ns += field(11) * TICK_NS;
-        sums.system_ns += field(12) * TICK_NS;
-        sums.resident += field(21) * PAGE;
+        totals.user_ns += field(11) * TICK_NS;
+        totals.system_ns += field(12) * TICK_NS;
+        totals.resident += field(21) * PAGE_BYTES;
     }
-    sums
+    totals
 }
 
 #[cfg(test)]
@@ -212,48 +212,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_cgroups_a_process_is_read_by_itself() {
-        let own = std::process::id() as i32;
-        let usage = read(&[], own, Instant::now());
-        assert!(usage.pids.contains(&own) && usage.rss > 0 && usage.measured.is_empty());
+    fn falls_back_to_process_stats_without_cgroups() {
+        let own_pid = std::process::id() as i32;
+        let usage = read(&[], own_pid, Instant::now());
+        assert!(usage.pids.contains(&own_pid) && usage.rss > 0 && usage.measured_controllers.is_empty());
     }
 
     #[test]
     fn the_executors_usage_is_not_counted_for_the_task() {
         let unit = std::env::temp_dir().join(format!("nomadd-usage-{}", std::process::id()));
-        let (own, one, two) = (unit.join("task"), unit.join("one"), unit.join("two"));
+        let (task_cgroup, v1_cpu, v1_memory) = (unit.join("task"), unit.join("one"), unit.join("two"));
         let files = [
-            (&own, "memory.current", "5000\n"),
-            (&own, "memory.stat", "anon 4000\nfile 1000\n"),
-            (&own, "cpu.stat", "usage_usec 7\nuser_usec 4\nsystem_usec 3\n"),
+            (&task_cgroup, "memory.current", "5000\n"),
+            (&task_cgroup, "memory.stat", "anon 4000\nfile 1000\n"),
+            (&task_cgroup, "cpu.stat", "usage_usec 7\nuser_usec 4\nsystem_usec 3\n"),
             (&unit, "memory.current", "90000\n"),
             (&unit, "memory.stat", "anon 6000\nfile 84000\n"),
             (&unit, "cpu.stat", "usage_usec 9\nuser_usec 5\nsystem_usec 4\nnr_throttled 2\nthrottled_usec 6\n"),
             // Version 1 has a cgroup in each hierarchy.
-            (&one, "cpuacct.usage", "8000\n"),
-            (&two, "memory.usage_in_bytes", "3000\n"),
+            (&v1_cpu, "cpuacct.usage", "8000\n"),
+            (&v1_memory, "memory.usage_in_bytes", "3000\n"),
         ];
         for (directory, file, text) in files {
             fs::create_dir_all(directory).unwrap();
             fs::write(directory.join(file), text).unwrap();
         }
         let read = |cgroups: &[PathBuf]| read(cgroups, std::process::id() as i32, Instant::now());
-        let usage = read(&[own, unit.clone()]);
+        let usage = read(&[task_cgroup, unit.clone()]);
         assert_eq!((usage.usage, usage.rss, usage.cache, usage.cpu_total_ns), (5000, 4000, 1000, 7000));
         assert_eq!((usage.throttled_periods, usage.throttled_ns), (2, 6000), "only the unit has a limit");
-        assert_eq!(usage.measured, [Controller::Cpu, Controller::Memory]);
-        let usage = read(&[one, two]);
+        assert_eq!(usage.measured_controllers, [Controller::Cpu, Controller::Memory]);
+        let usage = read(&[v1_cpu, v1_memory]);
         assert_eq!((usage.usage, usage.cpu_total_ns), (3000, 8000));
         fs::remove_dir_all(unit).unwrap();
     }
 
     #[test]
-    fn percent_is_of_one_core() {
-        let then = read(&[], std::process::id() as i32, Instant::now());
-        let mut now = then.clone();
-        now.at += std::time::Duration::from_secs(2);
+    fn cpu_percent_is_relative_to_one_core() {
+        let before = read(&[], std::process::id() as i32, Instant::now());
+        let mut now = before.clone();
+        now.sampled_at += std::time::Duration::from_secs(2);
         now.cpu_total_ns += 3_000_000_000;
-        assert_eq!(now.cpu_percent_since(&then).0, 150.0);
-        assert_eq!(then.cpu_percent_since(&then).0, 0.0);
+        assert_eq!(now.cpu_percent_since(&before).0, 150.0);
+        assert_eq!(before.cpu_percent_since(&before).0, 0.0);
     }
 }

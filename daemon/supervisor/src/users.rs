@@ -50,7 +50,7 @@ pub enum UserError {
     UnknownGroup(String),
     /// All dynamic user IDs are in use.
     #[error("all user IDs of the dynamic range are in use")]
-    NoneFree,
+    DynamicRangeExhausted,
     /// A dynamic user ID cannot be reserved, which requires root.
     #[error("cannot reserve a user ID")]
     Reserve(#[source] io::Error),
@@ -67,24 +67,24 @@ pub enum UserError {
 
 /// Picks a dynamic user: an unused ID without a name or home directory. A task gets the same ID again if it is still
 /// free. The executor reserves it while the task runs.
-pub fn dynamic(task: &TaskHandleId) -> Result<User, UserError> {
-    let (first, count) = (*dynamic_user::IDS.start(), dynamic_user::IDS.count() as u32);
+pub fn pick_dynamic_user(task: &TaskHandleId) -> Result<User, UserError> {
+    let (first, count) = (*dynamic_user::ID_RANGE.start(), dynamic_user::ID_RANGE.count() as u32);
     // FNV-1a is stable across releases, so a restarted task still owns its files.
     let hash =
         task.to_string().bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    for step in 0..count {
-        let uid = first + hash.wrapping_add(step) % count;
-        let failed = |source| UserError::Lookup { name: uid.to_string(), source };
-        if sys::user_by_id(uid).map_err(failed)?.is_some() {
+    for offset in 0..count {
+        let uid = first + hash.wrapping_add(offset) % count;
+        let lookup_error = |source| UserError::Lookup { name: uid.to_string(), source };
+        if sys::user_by_id(uid).map_err(lookup_error)?.is_some() {
             continue;
         }
         match dynamic_user::reserve(uid) {
-            Ok(_free) => return Ok(User { name: None, uid, gid: uid, groups: Vec::new(), home: None }),
+            Ok(_reservation) => return Ok(User { name: None, uid, gid: uid, groups: Vec::new(), home: None }),
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
             Err(error) => return Err(UserError::Reserve(error)),
         }
     }
-    Err(UserError::NoneFree)
+    Err(UserError::DynamicRangeExhausted)
 }
 
 /// Looks up `name`, `uid`, `name:group` or `uid:gid`. Blocks, because the name service may use the network.
@@ -93,15 +93,15 @@ pub fn lookup(text: &str) -> Result<User, UserError> {
         Some((user, group)) => (user, Some(group)),
         None => (text, None),
     };
-    let failed = |source| UserError::Lookup { name: text.to_owned(), source };
-    let by_number = user_text.parse::<u32>().ok();
-    let entry = match by_number {
+    let lookup_error = |source| UserError::Lookup { name: text.to_owned(), source };
+    let numeric_uid = user_text.parse::<u32>().ok();
+    let entry = match numeric_uid {
         Some(uid) => sys::user_by_id(uid),
         None => sys::user_by_name(user_text),
     };
-    let mut user = match (entry.map_err(failed)?, by_number) {
+    let mut user = match (entry.map_err(lookup_error)?, numeric_uid) {
         (Some(entry), _) => {
-            let groups = sys::groups_of(&entry.name, entry.gid).map_err(failed)?;
+            let groups = sys::group_list(&entry.name, entry.gid).map_err(lookup_error)?;
             User { name: Some(entry.name), uid: entry.uid, gid: entry.gid, groups, home: Some(entry.home) }
         }
         // An ID without a database entry is valid if a group is given.
@@ -111,9 +111,9 @@ pub fn lookup(text: &str) -> Result<User, UserError> {
     if let Some(group) = group_text {
         user.gid = match group.parse() {
             Ok(gid) => gid,
-            Err(_) => {
-                sys::group_by_name(group).map_err(failed)?.ok_or_else(|| UserError::UnknownGroup(group.to_owned()))?
-            }
+            Err(_) => sys::group_by_name(group)
+                .map_err(lookup_error)?
+                .ok_or_else(|| UserError::UnknownGroup(group.to_owned()))?,
         };
     }
     Ok(user)
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_names_are_named_in_the_error() {
+    fn errors_name_the_unknown_user_or_group() {
         let text = |form| lookup(form).unwrap_err().to_string();
         assert_eq!(text("no-such-user"), "user \"no-such-user\" does not exist on this host");
         assert_eq!(text("root:no-such-group"), "group \"no-such-group\" does not exist on this host");

@@ -103,7 +103,7 @@ pub fn validate(artifact: &TaskArtifact) -> Result<(), SourceError> {
     if !is_unresolved(source) && !options.values().any(|value| is_unresolved(value)) {
         return Source::parse(source, options, mode).map(drop);
     }
-    read_mode(mode)?;
+    parse_mode(mode)?;
     if !is_unresolved(source) {
         Location::parse(source)?;
     }
@@ -116,16 +116,16 @@ pub fn validate(artifact: &TaskArtifact) -> Result<(), SourceError> {
 }
 
 /// Percent-encodes a component of a URL.
-pub fn encode(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
 /// Decodes a component of a URL.
-pub fn decode(text: &str) -> String {
+pub fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-fn read_mode(mode: &str) -> Result<Mode, SourceError> {
+fn parse_mode(mode: &str) -> Result<Mode, SourceError> {
     match mode {
         "" | "any" => Ok(Mode::Any),
         "file" => Ok(Mode::File),
@@ -137,9 +137,9 @@ fn read_mode(mode: &str) -> Result<Mode, SourceError> {
 impl Source {
     /// Reads an interpolated block.
     pub fn parse(source: &str, options: &BTreeMap<String, String>, mode: &str) -> Result<Self, SourceError> {
-        let mut mode = read_mode(mode)?;
+        let mut mode = parse_mode(mode)?;
         let Location { getter, mut url, subdirectory, query } = Location::parse(source)?;
-        let basename = decode(location::path_of(&url).rsplit('/').next().unwrap_or_default());
+        let basename = percent_decode(location::url_path(&url).rsplit('/').next().unwrap_or_default());
         let (mut options, forwarded) = split_options(getter, &query, options);
         options.retain(|_, value| !value.is_empty());
         let is_bare_host = getter == Getter::Http && url.matches('/').count() == 2;
@@ -147,7 +147,7 @@ impl Source {
             url = format!("{url}?{}", forwarded.join("&"));
         }
         let format = match options.remove("archive") {
-            Some(name) => Format::named(&name)?,
+            Some(name) => Format::from_option(&name)?,
             None if getter == Getter::Git => None,
             None => Format::detect(&basename),
         };
@@ -172,9 +172,9 @@ impl Source {
     }
 
     fn check(&self) -> Result<(), SourceError> {
-        let known: &[&str] = if self.getter == Getter::Git { &GIT_OPTIONS } else { &S3_OPTIONS };
-        if let Some(name) = self.options.keys().find(|name| !known.contains(&name.as_str())) {
-            return Err(option_error(name, format!("is not known for this source; it takes {}", known.join(", "))));
+        let supported: &[&str] = if self.getter == Getter::Git { &GIT_OPTIONS } else { &S3_OPTIONS };
+        if let Some(name) = self.options.keys().find(|name| !supported.contains(&name.as_str())) {
+            return Err(option_error(name, format!("is not known for this source; it takes {}", supported.join(", "))));
         }
         if self.options.get("depth").is_some_and(|depth| depth.parse::<u32>().is_err()) {
             return Err(option_error("depth", "must be a number of commits"));
@@ -185,8 +185,9 @@ impl Source {
         if self.options.contains_key("aws_access_key_id") != self.options.contains_key("aws_access_key_secret") {
             return Err(option_error("aws_access_key_id", "and aws_access_key_secret must be set together"));
         }
-        let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(['/', '\0']) && name.len() <= 255;
-        if self.filename.as_deref().is_some_and(|name| !is_name(name)) {
+        let is_valid_file_name =
+            |name: &str| !matches!(name, "" | "." | "..") && !name.contains(['/', '\0']) && name.len() <= 255;
+        if self.filename.as_deref().is_some_and(|name| !is_valid_file_name(name)) {
             return Err(option_error("filename", "must be a name without '/'; put directories into destination"));
         }
         let is_one_file = matches!(self.format, None | Some(Format::Single(_)));
@@ -208,7 +209,7 @@ impl Source {
                 "'//' in the source selects a part of an archive, but this is not one; remove one slash or set the \
                  option archive"
             }
-            Getter::Http if is_one_file && self.mode == Mode::Any && !is_name(self.file_name()) => {
+            Getter::Http if is_one_file && self.mode == Mode::Any && !is_valid_file_name(self.file_name()) => {
                 "the URL does not end in a file name; set the option filename, or mode = \"file\""
             }
             _ => return Ok(()),
@@ -228,9 +229,9 @@ fn split_options(
     let (mut getter_options, mut forwarded) = (BTreeMap::new(), Vec::new());
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let name = decode(name);
+        let name = percent_decode(name);
         if is_getter_option(&name) {
-            getter_options.insert(name, decode(value));
+            getter_options.insert(name, percent_decode(value));
         } else if !block_options.contains_key(&name) {
             forwarded.push(pair.to_owned());
         }
@@ -239,7 +240,7 @@ fn split_options(
         if is_getter_option(name) {
             getter_options.insert(name.clone(), value.trim().to_owned());
         } else {
-            forwarded.push(format!("{}={}", encode(name), encode(value)));
+            forwarded.push(format!("{}={}", percent_encode(name), percent_encode(value)));
         }
     }
     (getter_options, forwarded)
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_and_their_short_forms_are_understood() {
+    fn parses_sources_and_their_short_forms() {
         for (text, getter, url, subdirectory) in [
             ("https://h.test/a.tgz//x/*?b=%2f&archive=zip&a=1", Getter::Http, "https://h.test/a.tgz?b=%2f&a=1", "x/*"),
             ("github.com/org/repo/deep/er?ref=v1", Getter::Git, "https://github.com/org/repo.git", "deep/er"),
@@ -276,39 +277,39 @@ mod tests {
     }
 
     #[test]
-    fn options_replace_those_of_the_source_and_the_longest_suffix_names_the_format() {
+    fn block_options_override_the_query_and_the_longest_suffix_selects_the_format() {
         let source = parse("https://h.test/a%20b.tar.gz?v=1&w=2", &[("v", "a b")], "").unwrap();
         assert_eq!(source.url, "https://h.test/a%20b.tar.gz?w=2&v=a%20b");
         assert_eq!(source.format, Some(Format::Tar(Some(Compression::Gzip))));
-        let plain = parse("https://h.test/a%20b.tar.gz", &[("archive", "false")], "").unwrap();
-        assert_eq!((plain.format, plain.file_name()), (None, "a b.tar.gz"));
+        let not_unpacked = parse("https://h.test/a%20b.tar.gz", &[("archive", "false")], "").unwrap();
+        assert_eq!((not_unpacked.format, not_unpacked.file_name()), (None, "a b.tar.gz"));
         assert_eq!(parse("https://h.test?a=/b", &[], "").unwrap().mode, Mode::File);
         assert_eq!(parse("https://h.test/tool.xz", &[], "").unwrap().file_name(), "tool");
     }
 
     #[test]
-    fn mistakes_are_named_without_secrets() {
-        let reject = |source: &str, options: &[(&str, &str)], mode: &str, expected: &str| {
+    fn errors_describe_the_problem_without_secrets() {
+        let assert_rejected = |source: &str, options: &[(&str, &str)], mode: &str, expected: &str| {
             let error = parse(source, options, mode).err().unwrap().to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{source}: {error}");
         };
-        reject("", &[], "", "must be specified");
-        reject("file:///etc/passwd", &[], "", "not supported for scheme 'file'");
-        reject("git::file:///srv/repo", &[], "", "scheme 'file'");
-        reject("/etc/passwd", &[], "", "scheme 'file'");
-        reject("hg::https://me:hunter2@h.test/r", &[], "", "scheme 'hg'");
-        reject("me:hunter2@h.test/x", &[], "", "is not a URL");
-        reject("git::ssh://-oProxyCommand=x/r", &[], "", "is not a URL");
-        reject("https://h.test/", &[], "", "set the option filename");
-        reject("https://h.test/..%2fx", &[], "", "set the option filename");
-        reject("https://h.test/a.zip//../x", &[], "", "'..'");
-        reject("https://h.test/a", &[], "dir", "needs an archive");
-        reject("https://h.test/a", &[], "folder", "invalid artifact mode");
-        reject("https://h.test/a", &[("archive", "rar")], "", "tar.gz");
-        reject("https://h.test/a", &[("checksum", "sha256:abcd")], "", "64 hexadecimal digits");
-        reject("https://h.test/a", &[("checksum", "crc:abcd")], "", "md5, sha1, sha256");
-        reject("git::https://h.test/r", &[("ref", "--upload-pack=x")], "", "must be a branch");
-        reject("s3::https://h.test/b/k", &[("aws_secret", "hunter2")], "", "aws_access_key_secret");
+        assert_rejected("", &[], "", "must be specified");
+        assert_rejected("file:///etc/passwd", &[], "", "not supported for scheme 'file'");
+        assert_rejected("git::file:///srv/repo", &[], "", "scheme 'file'");
+        assert_rejected("/etc/passwd", &[], "", "scheme 'file'");
+        assert_rejected("hg::https://me:hunter2@h.test/r", &[], "", "scheme 'hg'");
+        assert_rejected("me:hunter2@h.test/x", &[], "", "is not a URL");
+        assert_rejected("git::ssh://-oProxyCommand=x/r", &[], "", "is not a URL");
+        assert_rejected("https://h.test/", &[], "", "set the option filename");
+        assert_rejected("https://h.test/..%2fx", &[], "", "set the option filename");
+        assert_rejected("https://h.test/a.zip//../x", &[], "", "'..'");
+        assert_rejected("https://h.test/a", &[], "dir", "needs an archive");
+        assert_rejected("https://h.test/a", &[], "folder", "invalid artifact mode");
+        assert_rejected("https://h.test/a", &[("archive", "rar")], "", "tar.gz");
+        assert_rejected("https://h.test/a", &[("checksum", "sha256:abcd")], "", "64 hexadecimal digits");
+        assert_rejected("https://h.test/a", &[("checksum", "crc:abcd")], "", "md5, sha1, sha256");
+        assert_rejected("git::https://h.test/r", &[("ref", "--upload-pack=x")], "", "must be a branch");
+        assert_rejected("s3::https://h.test/b/k", &[("aws_secret", "hunter2")], "", "aws_access_key_secret");
     }
 
     #[test]

@@ -52,17 +52,17 @@ pub const ALL: [&str; 41] = [
 ///
 /// # Errors
 /// For an unknown name, returns the part of the error message that follows the key's name.
-pub fn read(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
-    let mut found = BTreeSet::new();
+pub fn parse(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
+    let mut capabilities = BTreeSet::new();
     for name in names.iter().filter(|name| !name.is_empty()) {
         if name.eq_ignore_ascii_case("all") {
-            found.extend(ALL);
+            capabilities.extend(ALL);
             continue;
         }
         let upper = name.trim().to_ascii_uppercase();
-        let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
-        let known = ALL.into_iter().find(|known| known.strip_prefix("CAP_") == Some(bare));
-        found.insert(known.ok_or_else(|| format!("contains {name:?}, which is not a capability"))?);
+        let unprefixed = upper.strip_prefix("CAP_").unwrap_or(&upper);
+        let capability = ALL.into_iter().find(|capability| capability.strip_prefix("CAP_") == Some(unprefixed));
+        capabilities.insert(capability.ok_or_else(|| format!("contains {name:?}, which is not a capability"))?);
     }
-    Ok(found)
+    Ok(capabilities)
 }

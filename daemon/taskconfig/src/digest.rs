@@ -18,23 +18,23 @@ pub struct DigestError(String);
 impl Digest {
     /// Reads `sha256:…`.
     pub fn parse(text: &str) -> Result<Self, DigestError> {
-        let fail = || DigestError(text.chars().take(100).collect());
-        let hex = text.strip_prefix("sha256:").filter(|hex| hex.len() == 64).ok_or_else(fail)?;
+        let invalid = || DigestError(text.chars().take(100).collect());
+        let hex = text.strip_prefix("sha256:").filter(|hex| hex.len() == 64).ok_or_else(invalid)?;
         let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(hex.as_bytes().chunks(2)) {
-            let digit = |letter: u8| match letter {
-                b'0'..=b'9' => Some(letter - b'0'),
-                b'a'..=b'f' => Some(letter - b'a' + 10),
+            let digit = |character: u8| match character {
+                b'0'..=b'9' => Some(character - b'0'),
+                b'a'..=b'f' => Some(character - b'a' + 10),
                 _ => None,
             };
-            let [high, low] = pair else { return Err(fail()) };
-            *byte = digit(*high).zip(digit(*low)).map(|(high, low)| high << 4 | low).ok_or_else(fail)?;
+            let [high, low] = pair else { return Err(invalid()) };
+            *byte = digit(*high).zip(digit(*low)).map(|(high, low)| high << 4 | low).ok_or_else(invalid)?;
         }
         Ok(Self(bytes))
     }
 
     /// Computes the digest of some bytes.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn compute(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 
@@ -80,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_digests_in_lower_case_are_read() {
+    fn accepts_only_complete_lowercase_sha256_digests() {
         let text = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-        assert_eq!(Digest::of(b"").to_string(), text);
-        assert_eq!(Digest::parse(text).unwrap(), Digest::of(b""));
+        assert_eq!(Digest::compute(b"").to_string(), text);
+        assert_eq!(Digest::parse(text).unwrap(), Digest::compute(b""));
         for bad in ["", "sha256:", "sha512:00", &text.to_uppercase(), &text[..70], &format!("{text}0"), "sha256:../x"] {
             assert!(Digest::parse(bad).is_err(), "{bad}");
         }

@@ -10,16 +10,16 @@ mod warnings;
 
 use serde_json::Value;
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// The names of the driver.
-pub const NAMES: [&str; 3] = ["docker", "oci", "podman"];
+pub const DRIVER_NAMES: [&str; 3] = ["docker", "oci", "podman"];
 
 /// Checks a task's configuration as it was written, and returns warnings.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ConfigError> {
-    let config = Reader::as_written(driver, &keys::KEYS, config)?;
+    let config = ConfigReader::as_written(driver, &keys::KEYS, config)?;
     options::check(&config)?;
     let mut warnings = podman::warnings(&config);
-    warnings.extend(warnings::all(&config)?);
+    warnings.extend(warnings::collect(&config)?);
     Ok(warnings.iter().map(ToString::to_string).collect())
 }

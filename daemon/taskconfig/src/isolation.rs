@@ -5,36 +5,36 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::capability;
 use crate::resources::{self, ResourceOptions};
-use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
+use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind, key};
 
 /// The `config` keys of an exec task.
 pub const EXEC_KEYS: [Key; 19] = concat_keys::<2, 10, 19>([
-    Key { name: "command", kind: Kind::Text, need: Presence::Required },
-    key("args", Kind::Texts),
+    Key { name: "command", kind: ValueKind::Str, presence: Presence::Required },
+    key("args", ValueKind::TextList),
 ]);
 
 /// The `config` keys of a java task.
 pub const JAVA_KEYS: [Key; 22] = concat_keys::<5, 13, 22>([
-    key("class", Kind::Text),
-    key("class_path", Kind::Text),
-    key("jar_path", Kind::Text),
-    key("jvm_options", Kind::Texts),
-    key("args", Kind::Texts),
+    key("class", ValueKind::Str),
+    key("class_path", ValueKind::Str),
+    key("jar_path", ValueKind::Str),
+    key("jvm_options", ValueKind::TextList),
+    key("args", ValueKind::TextList),
 ]);
 
 /// Whether a namespace is private to the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum IsolationMode {
     /// The task has a private namespace.
     Private,
     /// The task shares the host's namespace.
     Host,
 }
 
-impl Mode {
+impl IsolationMode {
     /// Reads `private` or `host`.
-    pub fn parse(word: &str) -> Option<Self> {
-        match word {
+    pub fn parse(text: &str) -> Option<Self> {
+        match text {
             "private" => Some(Self::Private),
             "host" => Some(Self::Host),
             _ => None,
@@ -44,73 +44,73 @@ impl Mode {
 
 /// The isolation keys that both drivers share.
 const COMMON_KEYS: [Key; 8] = [
-    key("pid_mode", Kind::Text),
-    key("ipc_mode", Kind::Text),
-    key("cap_add", Kind::Texts),
-    key("cap_drop", Kind::Texts),
-    key("work_dir", Kind::Text),
-    key("dynamic_user", Kind::Bool),
-    key("no_new_privileges", Kind::Bool),
-    key("seccomp", Kind::Text),
+    key("pid_mode", ValueKind::Str),
+    key("ipc_mode", ValueKind::Str),
+    key("cap_add", ValueKind::TextList),
+    key("cap_drop", ValueKind::TextList),
+    key("work_dir", ValueKind::Str),
+    key("dynamic_user", ValueKind::Bool),
+    key("no_new_privileges", ValueKind::Bool),
+    key("seccomp", ValueKind::Str),
 ];
 
 /// Concatenates a driver's own keys with the shared ones.
 const fn concat_keys<const PROGRAM: usize, const COMBINED: usize, const ALL: usize>(
-    program: [Key; PROGRAM],
+    driver_keys: [Key; PROGRAM],
 ) -> [Key; ALL] {
     assert!(COMBINED == PROGRAM + COMMON_KEYS.len(), "the result must be as long as both key lists together");
-    let mut all = [COMMON_KEYS[0]; COMBINED];
+    let mut combined = [COMMON_KEYS[0]; COMBINED];
     let mut index = 0;
     while index < COMBINED {
-        all[index] = if index < PROGRAM { program[index] } else { COMMON_KEYS[index - PROGRAM] };
+        combined[index] = if index < PROGRAM { driver_keys[index] } else { COMMON_KEYS[index - PROGRAM] };
         index += 1;
     }
-    resources::concat_keys(all)
+    resources::concat_keys(combined)
 }
 
 /// Validates everything that does not depend on the host or the agent.
-pub fn check(config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
-    let seccomp = config.text("seccomp");
+pub fn check(config: &ConfigReader<'_>) -> Result<ResourceOptions, ConfigError> {
+    let seccomp = config.string("seccomp");
     if !matches!(seccomp.as_str(), "" | "default" | "unconfined") {
         return Err(config.error("seccomp", &format!("must be \"default\" or \"unconfined\", not {seccomp:?}")));
     }
     for key in ["pid_mode", "ipc_mode"] {
-        mode(config, key)?;
+        namespace_mode(config, key)?;
     }
     for key in ["cap_add", "cap_drop"] {
-        named_capabilities(config, key)?;
+        read_capabilities(config, key)?;
     }
     work_dir(config)?;
     ResourceOptions::read(config)
 }
 
 /// Warns about a combination of java keys that the JVM ignores, or that names nothing to run.
-pub fn java_warning(config: &Reader<'_>) -> Option<ConfigError> {
+pub fn java_warning(config: &ConfigReader<'_>) -> Option<ConfigError> {
     if !config.has("jar_path") && !config.has("class") {
         return Some(config.error("jar_path", "is not set, and neither is class, so the task will fail to start"));
     }
-    let is_ignored = !config.text("jar_path").is_empty() && config.has("class_path");
+    let is_ignored = !config.string("jar_path").is_empty() && config.has("class_path");
     is_ignored.then(|| config.error("class_path", "has no effect with jar_path: the JVM uses the JAR's Class-Path"))
 }
 
 /// Reads an optional namespace mode such as `pid_mode`.
-pub fn mode(config: &Reader<'_>, key: &str) -> Result<Option<Mode>, ConfigError> {
-    let word = config.text(key);
-    let mode = Mode::parse(&word);
-    match word.is_empty() || mode.is_some() {
+pub fn namespace_mode(config: &ConfigReader<'_>, key: &str) -> Result<Option<IsolationMode>, ConfigError> {
+    let text = config.string(key);
+    let mode = IsolationMode::parse(&text);
+    match text.is_empty() || mode.is_some() {
         true => Ok(mode),
-        false => Err(config.error(key, &format!("must be \"private\" or \"host\", not {word:?}"))),
+        false => Err(config.error(key, &format!("must be \"private\" or \"host\", not {text:?}"))),
     }
 }
 
 /// The capabilities that a key names.
-pub fn named_capabilities(config: &Reader<'_>, key: &str) -> Result<BTreeSet<&'static str>, ConfigError> {
-    capability::read(&config.texts(key)).map_err(|reason| config.error(key, &reason))
+pub fn read_capabilities(config: &ConfigReader<'_>, key: &str) -> Result<BTreeSet<&'static str>, ConfigError> {
+    capability::parse(&config.strings(key)).map_err(|reason| config.error(key, &reason))
 }
 
 /// Reads the working directory inside the task's root.
-pub fn work_dir(config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
-    match config.text("work_dir") {
+pub fn work_dir(config: &ConfigReader<'_>) -> Result<PathBuf, ConfigError> {
+    match config.string("work_dir") {
         path if path.is_empty() => Ok("/".into()),
         path if Path::new(&path).is_absolute() => Ok(path.into()),
         path => {

@@ -18,7 +18,7 @@ pub mod schema;
 use serde_json::Value;
 
 pub use schema::ConfigError;
-use schema::{Key, Reader};
+use schema::{ConfigReader, Key};
 
 /// The drivers that run processes.
 const PROCESS_DRIVERS: [&str; 5] = ["exec", "java", "mock_driver", "qemu", "raw_exec"];
@@ -44,7 +44,7 @@ pub enum ValidateError {
 /// Validates a task's configuration before interpolation. Returns warnings about keys that have no effect or behave
 /// differently than in Nomad. An unknown driver is accepted unless its name looks misspelt.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError> {
-    let read = |keys: &[Key]| Reader::as_written(driver, keys, config);
+    let read = |keys: &[Key]| ConfigReader::as_written(driver, keys, config);
     match driver {
         "qemu" => drop(qemu::check(&read(&qemu::KEYS)?)?),
         "raw_exec" => drop(raw_exec::check(&read(&raw_exec::KEYS)?)?),
@@ -55,10 +55,10 @@ pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError>
             return Ok(isolation::java_warning(&config).iter().map(ToString::to_string).collect());
         }
         "mock_driver" => schema::check(driver, &mock::KEYS, config)?,
-        name if docker::NAMES.contains(&name) => return Ok(docker::check(driver, config)?),
+        name if docker::DRIVER_NAMES.contains(&name) => return Ok(docker::check(driver, config)?),
         name if SIMILAR_PLUGINS.contains(&name) => {}
         _ => {
-            if let Some(hint) = intended_driver(driver, docker::NAMES.into_iter().chain(PROCESS_DRIVERS)) {
+            if let Some(hint) = intended_driver(driver, docker::DRIVER_NAMES.into_iter().chain(PROCESS_DRIVERS)) {
                 return Err(ValidateError::Driver { driver: driver.to_owned(), hint });
             }
         }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configurations_are_checked_whether_or_not_the_driver_is_here() {
+    fn validates_configs_without_an_installed_driver() {
         assert!(check("raw_exec", &json!({"command": "x", "args": ["y"]})).is_ok());
         let error = check("raw_exec", &json!({"commnad": "x"})).unwrap_err().to_string();
         assert!(error.ends_with("did you mean \"command\"?"), "{error}");
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_driver_is_rejected_and_a_foreign_one_is_not() {
+    fn rejects_a_misspelt_driver_and_accepts_an_external_one() {
         for (driver, hint) in [("dokcer", "docker"), ("rawexec", "raw_exec"), ("Java", "java")] {
             let error = check(driver, &json!({"x": 1})).unwrap_err().to_string();
             assert_eq!(error, format!("driver {driver:?} is not known; did you mean {hint:?}?"));
@@ -104,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn java_keys_that_cannot_take_effect_draw_a_warning() {
+    fn ineffective_java_keys_produce_a_warning() {
         assert!(check("java", &json!({"jar_path": "a.jar", "class_path": "lib"})).unwrap()[0].contains("no effect"));
         assert!(check("java", &json!({"args": ["a"]})).unwrap()[0].contains("will fail to start"));
         assert_eq!(check("java", &json!({"class": "Main", "class_path": "lib"})), Ok(Vec::new()));
     }
 
     #[test]
-    fn a_foreign_runtime_or_volume_plugin_is_rejected_with_the_alternative() {
+    fn rejects_an_external_runtime_or_volume_plugin_with_an_alternative() {
         let plugin = json!({"target": "/a", "volume_options": {"driver_config": {"name": "rexray"}}});
         for (config, alternative) in [
             (json!({"image": "x", "runtime": "nvidia"}), "with devices"),

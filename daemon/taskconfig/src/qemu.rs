@@ -1,18 +1,18 @@
 //! The keys of the `qemu` driver.
 
-use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
+use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind, key};
 
 /// The driver's `config` keys.
 pub const KEYS: [Key; 9] = [
-    Key { name: "image_path", kind: Kind::Text, need: Presence::Required },
-    key("emulator", Kind::Text),
-    key("machine_type", Kind::Text),
-    key("drive_interface", Kind::Text),
-    key("accelerator", Kind::Text),
-    key("graceful_shutdown", Kind::Bool),
-    key("guest_agent", Kind::Bool),
-    key("args", Kind::Texts),
-    key("port_map", Kind::Map),
+    Key { name: "image_path", kind: ValueKind::Str, presence: Presence::Required },
+    key("emulator", ValueKind::Str),
+    key("machine_type", ValueKind::Str),
+    key("drive_interface", ValueKind::Str),
+    key("accelerator", ValueKind::Str),
+    key("graceful_shutdown", ValueKind::Bool),
+    key("guest_agent", ValueKind::Bool),
+    key("args", ValueKind::TextList),
+    key("port_map", ValueKind::Map),
 ];
 
 /// The valid drive interfaces.
@@ -29,14 +29,14 @@ pub struct Hardware {
 }
 
 /// Validates everything that does not depend on the host or the agent.
-pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
-    let text_or = |key: &str, default_value: &str| match config.text(key) {
+pub fn check(config: &ConfigReader<'_>) -> Result<Hardware, ConfigError> {
+    let text_or = |key: &str, default_value: &str| match config.string(key) {
         text if text.is_empty() => default_value.to_owned(),
         text => text,
     };
     let single_word = |key: &'static str, value: String| {
-        let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if is_plain { Ok(value) } else { Err(config.error(key, &format!("must be one word, not {value:?}"))) }
+        let is_valid = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if is_valid { Ok(value) } else { Err(config.error(key, &format!("must be one word, not {value:?}"))) }
     };
     let accelerator = single_word("accelerator", text_or("accelerator", "tcg"))?;
     let machine = single_word("machine_type", text_or("machine_type", "pc"))?;
@@ -51,7 +51,7 @@ pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
 }
 
 /// The port in the guest that `port_map` names for a label.
-pub fn guest_port(config: &Reader<'_>, label: &str, port: &str) -> Result<u16, ConfigError> {
+pub fn guest_port(config: &ConfigReader<'_>, label: &str, port: &str) -> Result<u16, ConfigError> {
     port.parse()
         .map_err(|_| config.error("port_map", &format!("maps {label:?} to {port:?}, which is not a port number")))
 }

@@ -39,19 +39,19 @@ impl Reference {
     /// Parses a reference such as `redis:7`, `ghcr.io/owner/name@sha256:…` or `127.0.0.1:5000/x`. Like Nomad, ignores a
     /// leading `https://` or `docker://`.
     pub fn parse(text: &str) -> Result<Self, ReferenceError> {
-        let fail = |reason| ReferenceError { text: text.chars().take(120).collect(), reason };
+        let invalid = |reason| ReferenceError { text: text.chars().take(120).collect(), reason };
         let rest = text.trim();
         let rest = rest.strip_prefix("https://").or_else(|| rest.strip_prefix("docker://")).unwrap_or(rest);
         if rest.is_empty() {
-            return Err(fail("it is empty"));
+            return Err(invalid("it is empty"));
         }
         if rest.len() > MAX_BYTES {
-            return Err(fail("it is longer than 1024 bytes"));
+            return Err(invalid("it is longer than 1024 bytes"));
         }
         let (rest, digest) = match rest.split_once('@') {
             Some((rest, digest)) => {
                 let digest =
-                    Digest::parse(digest).map_err(|_| fail("a digest is sha256: and 64 hexadecimal digits"))?;
+                    Digest::parse(digest).map_err(|_| invalid("a digest is sha256: and 64 hexadecimal digits"))?;
                 (rest, Some(digest))
             }
             None => (rest, None),
@@ -62,17 +62,19 @@ impl Reference {
         };
         let (path, tag) = match path.rsplit_once(':') {
             Some((path, tag)) if is_tag(tag) => (path, Some(tag.to_owned())),
-            Some(_) => return Err(fail("a tag is up to 128 letters, digits, '.', '_' and '-'")),
+            Some(_) => return Err(invalid("a tag is up to 128 letters, digits, '.', '_' and '-'")),
             None => (path, None),
         };
         if !is_registry(&registry) {
-            return Err(fail("its registry is not HOST or HOST:PORT"));
+            return Err(invalid("its registry is not HOST or HOST:PORT"));
         }
-        if path.chars().any(|letter| letter.is_ascii_uppercase()) {
-            return Err(fail("its repository must be in lower case"));
+        if path.chars().any(|character| character.is_ascii_uppercase()) {
+            return Err(invalid("its repository must be in lower case"));
         }
         if !path.split('/').all(is_component) {
-            return Err(fail("a repository consists of a-z, 0-9, '.', '_' and '-', with '/' between its components"));
+            return Err(invalid(
+                "a repository consists of a-z, 0-9, '.', '_' and '-', with '/' between its components",
+            ));
         }
         let registry = match registry.as_str() {
             "index.docker.io" | "registry-1.docker.io" => DEFAULT_REGISTRY.to_owned(),
@@ -162,13 +164,13 @@ fn is_registry(text: &str) -> bool {
             return false;
         }
     } else {
-        let label = |label: &str| {
-            !label.is_empty()
-                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-                && !label.starts_with('-')
-                && !label.ends_with('-')
+        let is_valid_label = |is_valid_label: &str| {
+            !is_valid_label.is_empty()
+                && is_valid_label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+                && !is_valid_label.starts_with('-')
+                && !is_valid_label.ends_with('-')
         };
-        if !host.split('.').all(label) {
+        if !host.split('.').all(is_valid_label) {
             return false;
         }
     }
@@ -176,14 +178,15 @@ fn is_registry(text: &str) -> bool {
 }
 
 fn is_tag(text: &str) -> bool {
-    let inner = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
-    (1..=128).contains(&text.len()) && text.bytes().all(inner) && !text.starts_with(['.', '-'])
+    let is_valid_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
+    (1..=128).contains(&text.len()) && text.bytes().all(is_valid_byte) && !text.starts_with(['.', '-'])
 }
 
 fn is_component(text: &str) -> bool {
-    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'_' | b'.' | b'-');
+    let is_valid_byte =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'_' | b'.' | b'-');
     let is_valid_edge = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-    text.bytes().all(inner)
+    text.bytes().all(is_valid_byte)
         && is_valid_edge(text.bytes().next())
         && is_valid_edge(text.bytes().next_back())
         && !text.contains("..")

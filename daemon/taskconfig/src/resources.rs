@@ -7,27 +7,27 @@
 use std::path::{Path, PathBuf};
 
 use crate::isolation::is_normal_absolute;
-use crate::schema::{ConfigError, Key, Kind, Reader, key};
+use crate::schema::{ConfigError, ConfigReader, Key, ValueKind, key};
 
 /// The resource keys.
 const COMMON_KEYS: [Key; 9] = [
-    key("cpu_hard_limit", Kind::Bool),
-    key("pids_limit", Kind::Number),
-    key("ulimit", Kind::Map),
-    key("nice", Kind::Number),
-    key("io_weight", Kind::Number),
-    key("io_read_bandwidth_max", Kind::Map),
-    key("io_write_bandwidth_max", Kind::Map),
-    key("io_read_iops_max", Kind::Map),
-    key("io_write_iops_max", Kind::Map),
+    key("cpu_hard_limit", ValueKind::Bool),
+    key("pids_limit", ValueKind::Number),
+    key("ulimit", ValueKind::Map),
+    key("nice", ValueKind::Number),
+    key("io_weight", ValueKind::Number),
+    key("io_read_bandwidth_max", ValueKind::Map),
+    key("io_write_bandwidth_max", ValueKind::Map),
+    key("io_read_iops_max", ValueKind::Map),
+    key("io_write_iops_max", ValueKind::Map),
 ];
 
 /// The disk limit keys, with the quantity that each limits.
-const DISKS: [(&str, DiskOperation); 4] = [
+const DISK_LIMIT_KEYS: [(&str, DiskOperation); 4] = [
     ("io_read_bandwidth_max", DiskOperation::ReadBytes),
     ("io_write_bandwidth_max", DiskOperation::WriteBytes),
-    ("io_read_iops_max", DiskOperation::Reads),
-    ("io_write_iops_max", DiskOperation::Writes),
+    ("io_read_iops_max", DiskOperation::ReadOps),
+    ("io_write_iops_max", DiskOperation::WriteOps),
 ];
 
 /// The per-process limits in `RLIMIT_*` order, which x86, Arm, RISC-V, POWER and s390 share.
@@ -51,15 +51,15 @@ const RLIMITS: [&str; 16] = [
 ];
 
 /// Concatenates a driver's keys with the resource keys.
-pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
+pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(driver_keys: [Key; OTHERS]) -> [Key; ALL] {
     assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must be as long as both key lists together");
-    let mut all = [COMMON_KEYS[0]; ALL];
+    let mut combined = [COMMON_KEYS[0]; ALL];
     let mut index = 0;
     while index < ALL {
-        all[index] = if index < OTHERS { others[index] } else { COMMON_KEYS[index - OTHERS] };
+        combined[index] = if index < OTHERS { driver_keys[index] } else { COMMON_KEYS[index - OTHERS] };
         index += 1;
     }
-    all
+    combined
 }
 
 /// The parsed resource keys, independent of any host.
@@ -87,16 +87,16 @@ pub enum DiskOperation {
     /// Bytes written.
     WriteBytes,
     /// Read operations.
-    Reads,
+    ReadOps,
     /// Write operations.
-    Writes,
+    WriteOps,
 }
 
 /// A per-process resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ulimit {
     /// The kernel's number, `RLIMIT_*`.
-    pub number: u32,
+    pub resource: u32,
     /// The soft limit.
     pub soft: u64,
     /// The hard limit.
@@ -105,9 +105,9 @@ pub struct Ulimit {
 
 impl ResourceOptions {
     /// Reads and validates the resource keys.
-    pub fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
+    pub fn read(config: &ConfigReader<'_>) -> Result<Self, ConfigError> {
         let mut disks = Vec::new();
-        for (key, kind) in DISKS {
+        for (key, kind) in DISK_LIMIT_KEYS {
             for (path, max) in config.map(key) {
                 if !is_normal_absolute(Path::new(&path)) && path != "/" {
                     return Err(config.error(key, &format!("names {path:?}, which is not an absolute path")));
@@ -133,10 +133,10 @@ impl ResourceOptions {
     /// Returns a configured key that needs a cgroup, if any.
     pub fn cgroup_key(&self) -> Option<&'static str> {
         let Self { cpu_hard_limit, pids, nice: _, io_weight, disks, ulimit: _ } = self;
-        let all =
+        let candidates =
             [(*cpu_hard_limit, "cpu_hard_limit"), (pids.is_some(), "pids_limit"), (io_weight.is_some(), "io_weight")];
         let disk = disks.first().map(|(key, ..)| *key);
-        all.into_iter().find_map(|(is_set, key)| is_set.then_some(key)).or(disk)
+        candidates.into_iter().find_map(|(is_set, key)| is_set.then_some(key)).or(disk)
     }
 
     /// Returns a key that raises the task's CPU priority, with a description for the error message.
@@ -146,7 +146,7 @@ impl ResourceOptions {
     }
 }
 
-fn number_in_range(config: &Reader<'_>, key: &str, min: i64, max: i64) -> Result<Option<i64>, ConfigError> {
+fn number_in_range(config: &ConfigReader<'_>, key: &str, min: i64, max: i64) -> Result<Option<i64>, ConfigError> {
     match config.number(key) {
         Some(number) if !(min..=max).contains(&number) => {
             Err(config.error(key, &format!("must be between {min} and {max}, not {number}")))
@@ -159,21 +159,21 @@ fn number_in_range(config: &Reader<'_>, key: &str, min: i64, max: i64) -> Result
 fn parse_amount(text: &str) -> Option<u64> {
     let text = text.trim();
     let (digits, scale) = match text.char_indices().last()? {
-        (at, 'K' | 'k') => (&text[..at], 1_000),
-        (at, 'M' | 'm') => (&text[..at], 1_000_000),
-        (at, 'G' | 'g') => (&text[..at], 1_000_000_000),
-        (at, 'T' | 't') => (&text[..at], 1_000_000_000_000),
+        (index, 'K' | 'k') => (&text[..index], 1_000),
+        (index, 'M' | 'm') => (&text[..index], 1_000_000),
+        (index, 'G' | 'g') => (&text[..index], 1_000_000_000),
+        (index, 'T' | 't') => (&text[..index], 1_000_000_000_000),
         _ => (text, 1),
     };
     digits.trim_end().parse::<u64>().ok()?.checked_mul(scale)
 }
 
 /// `NAME = "SOFT:HARD"` or one number for both; -1 is no limit.
-pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
+pub fn ulimit(config: &ConfigReader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
     let mut limits = Vec::new();
     for (name, text) in config.map("ulimit") {
         let invalid = |reason: &str| config.error("ulimit", &format!("has {name} = {text:?}, {reason}"));
-        let number = rlimit(&name).ok_or_else(|| invalid("but there is no such limit"))?;
+        let resource = rlimit_resource(&name).ok_or_else(|| invalid("but there is no such limit"))?;
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));
         let value = |text: &str| match text.trim() {
             "-1" | "unlimited" => Some(u64::MAX),
@@ -185,7 +185,7 @@ pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
         if soft > hard {
             return Err(invalid("but the soft limit is above the hard one"));
         }
-        limits.push(Ulimit { number, soft, hard });
+        limits.push(Ulimit { resource, soft, hard });
     }
     Ok(limits)
 }
@@ -195,7 +195,7 @@ pub const RAISES_PRIORITY: &str = "lets the task preempt all other processes";
 
 /// Returns whether a limit lets a process preempt all others on the host, regardless of its cgroup's share.
 pub fn raises_priority(limit: &Ulimit) -> bool {
-    match RLIMITS.get(limit.number as usize) {
+    match RLIMITS.get(limit.resource as usize) {
         Some(&"rtprio") => limit.hard > 0,
         // `RLIMIT_NICE` is 20 minus the lowest allowed niceness.
         Some(&"nice") => limit.hard > 20,
@@ -204,9 +204,9 @@ pub fn raises_priority(limit: &Ulimit) -> bool {
 }
 
 /// Returns the `RLIMIT_*` number for Docker's name of a limit.
-fn rlimit(name: &str) -> Option<u32> {
+fn rlimit_resource(name: &str) -> Option<u32> {
     // Docker does not offer the address space limit, because language runtimes fail to start under it.
-    (0..).zip(RLIMITS).find(|(_, known)| *known == name && name != "as").map(|(number, _)| number)
+    (0..).zip(RLIMITS).find(|(_, candidate)| *candidate == name && name != "as").map(|(number, _)| number)
 }
 
 #[cfg(test)]
@@ -214,8 +214,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_read_as_systemd_has_them() {
-        let read = ["5", "5K", "5 M", "2g", "M", "", "-1", "99999999999T"].map(parse_amount);
-        assert_eq!(read, [Some(5), Some(5000), Some(5_000_000), Some(2_000_000_000), None, None, None, None]);
+    fn parses_amounts_with_systemd_suffixes() {
+        let parsed = ["5", "5K", "5 M", "2g", "M", "", "-1", "99999999999T"].map(parse_amount);
+        assert_eq!(parsed, [Some(5), Some(5000), Some(5_000_000), Some(2_000_000_000), None, None, None, None]);
     }
 }

@@ -16,14 +16,14 @@ pub struct Key {
     /// Its name.
     pub name: &'static str,
     /// The type of its value.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// Whether it is required.
-    pub need: Presence,
+    pub presence: Presence,
 }
 
 /// An optional key.
-pub const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Presence::Optional }
+pub const fn key(name: &'static str, kind: ValueKind) -> Key {
+    Key { name, kind, presence: Presence::Optional }
 }
 
 /// Whether a key is required.
@@ -37,38 +37,38 @@ pub enum Presence {
 
 /// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     /// A string.
-    Text,
+    Str,
     /// A whole number.
     Number,
     /// `true` or `false`.
     Bool,
     /// A duration such as `10s`.
-    Time,
+    Duration,
     /// A list of strings.
-    Texts,
+    TextList,
     /// A map of strings, or a list of such maps.
     Map,
     /// A block with keys of its own, or several.
     Blocks(&'static [Key]),
     /// A list of blocks, as in the docker driver, or strings, as in the podman driver.
-    BlocksOrTexts(&'static [Key]),
+    BlocksOrTextList(&'static [Key]),
     /// A number of bytes, or a string with a unit such as `64m`.
     Size,
 }
 
-impl Kind {
+impl ValueKind {
     const fn description(self) -> &'static str {
         match self {
-            Self::Text => "a string",
+            Self::Str => "a string",
             Self::Number => "a whole number",
             Self::Bool => "true or false",
-            Self::Time => "a duration like \"10s\"",
-            Self::Texts => "a list of strings",
+            Self::Duration => "a duration like \"10s\"",
+            Self::TextList => "a list of strings",
             Self::Map => "a map of strings",
             Self::Blocks(_) => "a block",
-            Self::BlocksOrTexts(_) => "blocks or a list of strings",
+            Self::BlocksOrTextList(_) => "blocks or a list of strings",
             Self::Size => "a number of bytes or a size like \"64m\"",
         }
     }
@@ -76,7 +76,7 @@ impl Kind {
 
 /// An error in a driver's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("config key {key:?} of driver {driver:?} {reason}{}", suggest(.suggestion.as_deref()))]
+#[error("config key {key:?} of driver {driver:?} {reason}{}", format_suggestion(.suggestion.as_deref()))]
 pub struct ConfigError {
     /// The driver.
     pub driver: String,
@@ -88,33 +88,33 @@ pub struct ConfigError {
     pub suggestion: Option<String>,
 }
 
-fn suggest(word: Option<&str>) -> String {
-    word.map(|word| format!("; did you mean {word:?}?")).unwrap_or_default()
+fn format_suggestion(suggestion: Option<&str>) -> String {
+    suggestion.map(|suggestion| format!("; did you mean {suggestion:?}?")).unwrap_or_default()
 }
 
 /// Validates a configuration against its driver's keys, accepting values that need interpolation.
 pub fn check(driver: &str, keys: &[Key], config: &Value) -> Result<(), ConfigError> {
-    Reader::new(driver, keys, config, Phase::AsWritten).map(drop)
+    ConfigReader::new(driver, keys, config, Phase::AsWritten).map(drop)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     AsWritten,
-    Final,
+    Interpolated,
 }
 
 /// A checked configuration, read by key.
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub struct ConfigReader<'a> {
     driver: String,
     phase: Phase,
     values: BTreeMap<&'a str, &'a Value>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ConfigReader<'a> {
     /// Validates an interpolated configuration and returns a reader for it.
     pub fn interpolated(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
-        Self::new(driver, keys, config, Phase::Final)
+        Self::new(driver, keys, config, Phase::Interpolated)
     }
 
     /// Like [`Self::interpolated`], before interpolation. Strings that need interpolation match any type and read as absent.
@@ -147,17 +147,17 @@ impl<'a> Reader<'a> {
             if value.is_null() {
                 continue;
             }
-            if let Kind::Blocks(keys) | Kind::BlocksOrTexts(keys) = key.kind {
-                let takes_texts = matches!(key.kind, Kind::BlocksOrTexts(_));
+            if let ValueKind::Blocks(keys) | ValueKind::BlocksOrTextList(keys) = key.kind {
+                let accepts_strings = matches!(key.kind, ValueKind::BlocksOrTextList(_));
                 for block in items(value) {
                     if block
                         .as_str()
-                        .is_some_and(|text| takes_texts || phase == Phase::AsWritten && is_unresolved(text))
+                        .is_some_and(|text| accepts_strings || phase == Phase::AsWritten && is_unresolved(text))
                     {
                         continue;
                     }
                     // Prefix the nested key in an error with this block's key.
-                    Reader::new(driver, keys, block, phase).map_err(|mut error| {
+                    ConfigReader::new(driver, keys, block, phase).map_err(|mut error| {
                         error.key = format!("{name}.{}", error.key);
                         error
                     })?;
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
             values.insert(name.as_str(), value);
         }
         let reader = reader(values);
-        for key in keys.iter().filter(|key| key.need == Presence::Required) {
+        for key in keys.iter().filter(|key| key.presence == Presence::Required) {
             let empty = |value: &Value| value.as_str().is_some_and(|text| text.trim().is_empty());
             if reader.values.get(key.name).is_none_or(|value| empty(value)) {
                 return Err(reader.error(key.name, "must be set"));
@@ -192,9 +192,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a string, which is empty if the key is absent.
-    pub fn text(&self, key: &str) -> String {
+    pub fn string(&self, key: &str) -> String {
         let value = self.values.get(key).filter(|value| !self.is_unresolved(value));
-        value.map(|value| text(value)).unwrap_or_default()
+        value.map(|value| value_to_string(value)).unwrap_or_default()
     }
 
     /// Returns an integer, if the key is set.
@@ -218,22 +218,22 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a duration, unless the key is absent or empty.
-    pub fn time(&self, key: &str) -> Option<Duration> {
-        self.values.get(key).and_then(|value| time(value))
+    pub fn duration(&self, key: &str) -> Option<Duration> {
+        self.values.get(key).and_then(|value| parse_duration(value))
     }
 
     /// Returns a list of strings.
-    pub fn texts(&self, key: &str) -> Vec<String> {
-        let all = self.values.get(key).into_iter().flat_map(|value| items(value));
-        all.filter(|item| !item.is_object() && !self.is_unresolved(item)).map(text).collect()
+    pub fn strings(&self, key: &str) -> Vec<String> {
+        let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
+        entries.filter(|item| !item.is_object() && !self.is_unresolved(item)).map(value_to_string).collect()
     }
 
     /// Blocks with keys of their own, which must be those that the schema names.
-    pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<Reader<'a>>, ConfigError> {
-        let all = self.values.get(key).into_iter().flat_map(|value| items(value));
+    pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<ConfigReader<'a>>, ConfigError> {
+        let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
         // Skip a block with any unresolved value, because its meaning depends on all its keys.
-        let known = all.filter(|block| block.is_object() && !self.is_unresolved(block));
-        known.map(|block| Reader::new(&self.driver, keys, block, self.phase)).collect()
+        let resolved = entries.filter(|block| block.is_object() && !self.is_unresolved(block));
+        resolved.map(|block| ConfigReader::new(&self.driver, keys, block, self.phase)).collect()
     }
 
     /// Returns whether the key is set.
@@ -245,10 +245,11 @@ impl<'a> Reader<'a> {
     pub fn map(&self, key: &str) -> BTreeMap<String, String> {
         let objects = self.values.get(key).into_iter().flat_map(|value| items(value));
         let pairs = objects.filter_map(Value::as_object).flatten();
-        let is_known =
-            |name: &str, value| self.phase == Phase::Final || !(is_unresolved(name) || contains_unresolved(value));
-        let known = pairs.filter(|(name, value)| is_known(name, value));
-        known.map(|(name, value)| (name.clone(), text(value))).collect()
+        let is_resolved = |name: &str, value| {
+            self.phase == Phase::Interpolated || !(is_unresolved(name) || contains_unresolved(value))
+        };
+        let resolved = pairs.filter(|(name, value)| is_resolved(name, value));
+        resolved.map(|(name, value)| (name.clone(), value_to_string(value))).collect()
     }
 }
 
@@ -267,22 +268,22 @@ fn contains_unresolved(value: &Value) -> bool {
     }
 }
 
-fn matches_kind(kind: Kind, value: &Value, phase: Phase) -> bool {
+fn matches_kind(kind: ValueKind, value: &Value, phase: Phase) -> bool {
     if phase == Phase::AsWritten && value.as_str().is_some_and(is_unresolved) {
         return true;
     }
     let is_scalar = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
     let is_flat_map = |value: &Value| value.as_object().is_some_and(|object| object.values().all(is_scalar));
     match kind {
-        Kind::Text => is_scalar(value),
-        Kind::Number => number(value).is_some(),
-        Kind::Bool => boolean(value).is_some(),
-        Kind::Time => value.as_str() == Some("") || time(value).is_some(),
-        Kind::Texts => is_scalar(value) || value.as_array().is_some_and(|list| list.iter().all(is_scalar)),
-        Kind::Map => is_flat_map(value) || value.as_array().is_some_and(|list| list.iter().all(is_flat_map)),
-        Kind::Blocks(_) => items(value).all(Value::is_object),
-        Kind::BlocksOrTexts(_) => items(value).all(|item| item.is_object() || item.is_string()),
-        Kind::Size => value.as_str() == Some("") || size(value).is_some(),
+        ValueKind::Str => is_scalar(value),
+        ValueKind::Number => number(value).is_some(),
+        ValueKind::Bool => boolean(value).is_some(),
+        ValueKind::Duration => value.as_str() == Some("") || parse_duration(value).is_some(),
+        ValueKind::TextList => is_scalar(value) || value.as_array().is_some_and(|list| list.iter().all(is_scalar)),
+        ValueKind::Map => is_flat_map(value) || value.as_array().is_some_and(|list| list.iter().all(is_flat_map)),
+        ValueKind::Blocks(_) => items(value).all(Value::is_object),
+        ValueKind::BlocksOrTextList(_) => items(value).all(|item| item.is_object() || item.is_string()),
+        ValueKind::Size => value.as_str() == Some("") || size(value).is_some(),
     }
 }
 
@@ -290,11 +291,11 @@ fn matches_kind(kind: Kind, value: &Value, phase: Phase) -> bool {
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
     match value {
         Value::Array(list) => list.iter(),
-        one => std::slice::from_ref(one).iter(),
+        single => std::slice::from_ref(single).iter(),
     }
 }
 
-fn text(value: &Value) -> String {
+fn value_to_string(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -319,7 +320,7 @@ fn size(value: &Value) -> Option<i64> {
 /// Reads `64m`, `1g` or `512KiB`. As in Docker and Podman, units are powers of 1024.
 pub fn parse_size(text: &str) -> Option<i64> {
     let text = text.trim().to_ascii_lowercase();
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let digits = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
     let shift = match &text[digits.len()..] {
         "" | "b" => 0,
         "k" | "kb" | "kib" => 10,
@@ -333,7 +334,7 @@ pub fn parse_size(text: &str) -> Option<i64> {
 
 fn boolean(value: &Value) -> Option<bool> {
     match value {
-        Value::Bool(truth) => Some(*truth),
+        Value::Bool(flag) => Some(*flag),
         Value::String(text) => match text.trim() {
             "true" | "1" => Some(true),
             "false" | "0" => Some(false),
@@ -343,9 +344,9 @@ fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-fn time(value: &Value) -> Option<Duration> {
-    let span = nomadd_model::Duration::parse(value.as_str()?).ok()?;
-    (span.as_nanos() >= 0).then(|| span.to_std())
+fn parse_duration(value: &Value) -> Option<Duration> {
+    let parsed = nomadd_model::Duration::parse(value.as_str()?).ok()?;
+    (parsed.as_nanos() >= 0).then(|| parsed.to_std())
 }
 
 #[cfg(test)]
@@ -353,68 +354,71 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const INNER: [Key; 1] = [Key { name: "size", kind: Kind::Number, need: Presence::Required }];
+    const INNER: [Key; 1] = [Key { name: "size", kind: ValueKind::Number, presence: Presence::Required }];
     const KEYS: [Key; 7] = [
-        Key { name: "mount", kind: Kind::Blocks(&INNER), need: Presence::Optional },
-        Key { name: "command", kind: Kind::Text, need: Presence::Required },
-        Key { name: "args", kind: Kind::Texts, need: Presence::Optional },
-        Key { name: "count", kind: Kind::Number, need: Presence::Optional },
-        Key { name: "flag", kind: Kind::Bool, need: Presence::Optional },
-        Key { name: "after", kind: Kind::Time, need: Presence::Optional },
-        Key { name: "labels", kind: Kind::Map, need: Presence::Optional },
+        Key { name: "mount", kind: ValueKind::Blocks(&INNER), presence: Presence::Optional },
+        Key { name: "command", kind: ValueKind::Str, presence: Presence::Required },
+        Key { name: "args", kind: ValueKind::TextList, presence: Presence::Optional },
+        Key { name: "count", kind: ValueKind::Number, presence: Presence::Optional },
+        Key { name: "flag", kind: ValueKind::Bool, presence: Presence::Optional },
+        Key { name: "after", kind: ValueKind::Duration, presence: Presence::Optional },
+        Key { name: "labels", kind: ValueKind::Map, presence: Presence::Optional },
     ];
 
-    fn reject(config: Value, expected: &str) {
+    fn assert_rejected(config: Value, expected: &str) {
         let error = check("d", &KEYS, &config).unwrap_err().to_string();
         assert_eq!(error.strip_prefix("config key ").unwrap(), expected);
     }
 
     #[test]
     fn unknown_keys_and_wrong_types_are_rejected_with_a_suggestion() {
-        reject(json!({"comand": "x"}), "\"comand\" of driver \"d\" is not known; did you mean \"command\"?");
-        reject(json!({"command": "x", "zzz": 1}), "\"zzz\" of driver \"d\" is not known");
-        reject(json!({}), "\"command\" of driver \"d\" must be set");
-        reject(json!({"command": " "}), "\"command\" of driver \"d\" must be set");
-        reject(json!(null), "\"command\" of driver \"d\" must be set");
-        reject(json!({"command": ["x"]}), "\"command\" of driver \"d\" must be a string, not [\"x\"]");
-        reject(
+        assert_rejected(json!({"comand": "x"}), "\"comand\" of driver \"d\" is not known; did you mean \"command\"?");
+        assert_rejected(json!({"command": "x", "zzz": 1}), "\"zzz\" of driver \"d\" is not known");
+        assert_rejected(json!({}), "\"command\" of driver \"d\" must be set");
+        assert_rejected(json!({"command": " "}), "\"command\" of driver \"d\" must be set");
+        assert_rejected(json!(null), "\"command\" of driver \"d\" must be set");
+        assert_rejected(json!({"command": ["x"]}), "\"command\" of driver \"d\" must be a string, not [\"x\"]");
+        assert_rejected(
             json!({"command": "x", "args": {"a": 1}}),
             "\"args\" of driver \"d\" must be a list of strings, not {\"a\":1}",
         );
-        reject(
+        assert_rejected(
             json!({"command": "x", "count": "many"}),
             "\"count\" of driver \"d\" must be a whole number, not \"many\"",
         );
-        reject(json!({"command": "x", "count": 1.5}), "\"count\" of driver \"d\" must be a whole number, not 1.5");
-        reject(
+        assert_rejected(
+            json!({"command": "x", "count": 1.5}),
+            "\"count\" of driver \"d\" must be a whole number, not 1.5",
+        );
+        assert_rejected(
             json!({"command": "x", "after": "soon"}),
             "\"after\" of driver \"d\" must be a duration like \"10s\", not \"soon\"",
         );
-        reject(
+        assert_rejected(
             json!({"command": "x", "after": "-1s"}),
             "\"after\" of driver \"d\" must be a duration like \"10s\", not \"-1s\"",
         );
-        reject(
+        assert_rejected(
             json!({"command": "x", "mount": [{"size": 1}, {"syze": 1}]}),
             "\"mount.syze\" of driver \"d\" is not known; did you mean \"size\"?",
         );
-        reject(json!({"command": "x", "mount": {}}), "\"mount.size\" of driver \"d\" must be set");
-        reject(json!([{}, {}]), "\"config\" of driver \"d\" must be one block");
-        reject(json!("x"), "\"config\" of driver \"d\" must be a block");
+        assert_rejected(json!({"command": "x", "mount": {}}), "\"mount.size\" of driver \"d\" must be set");
+        assert_rejected(json!([{}, {}]), "\"config\" of driver \"d\" must be one block");
+        assert_rejected(json!("x"), "\"config\" of driver \"d\" must be a block");
     }
 
     #[test]
-    fn the_forms_that_job_files_use_are_read() {
+    fn accepts_the_lenient_forms_of_job_files() {
         let config = json!([{
             "command": "x", "args": ["a", 1, true], "count": "3", "flag": "true", "after": "1m30s",
             "labels": [{"a": "b"}, {"c": 4}], "mount": [{"size": "1"}, {"size": 2}],
         }]);
-        let reader = Reader::interpolated("d", &KEYS, &config).unwrap();
-        assert_eq!(reader.text("command"), "x");
-        assert_eq!(reader.texts("args"), ["a", "1", "true"]);
+        let reader = ConfigReader::interpolated("d", &KEYS, &config).unwrap();
+        assert_eq!(reader.string("command"), "x");
+        assert_eq!(reader.strings("args"), ["a", "1", "true"]);
         assert_eq!(reader.number("count"), Some(3));
         assert!(reader.is_true("flag"));
-        assert_eq!(reader.time("after"), Some(Duration::from_secs(90)));
+        assert_eq!(reader.duration("after"), Some(Duration::from_secs(90)));
         let mounts = reader.blocks("mount", &INNER).unwrap();
         assert_eq!(mounts.iter().map(|mount| mount.number("size")).collect::<Vec<_>>(), [Some(1), Some(2)]);
         assert!(reader.has("mount") && !reader.has("size"));
@@ -425,13 +429,13 @@ mod tests {
     fn unresolved_variables_pass_at_registration_but_not_at_start() {
         let config = json!({"command": "${x}/y", "count": "${NOMAD_META_n}", "args": ["a", "${x}"],
             "labels": {"a": "${x}", "b": "c"}, "mount": [{"size": "${x}"}, {"size": 2}]});
-        let reader = Reader::as_written("d", &KEYS, &config).unwrap();
+        let reader = ConfigReader::as_written("d", &KEYS, &config).unwrap();
         assert_eq!(
-            (reader.text("command"), reader.number("count"), reader.texts("args")),
+            (reader.string("command"), reader.number("count"), reader.strings("args")),
             ("".into(), None, vec!["a".into()])
         );
         assert_eq!(reader.map("labels"), BTreeMap::from([("b".into(), "c".into())]));
         assert_eq!(reader.blocks("mount", &INNER).unwrap().len(), 1);
-        assert!(Reader::interpolated("d", &KEYS, &config).is_err());
+        assert!(ConfigReader::interpolated("d", &KEYS, &config).is_err());
     }
 }

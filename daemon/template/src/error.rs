@@ -18,7 +18,7 @@ pub struct Position {
 
 impl Position {
     /// The position of a byte offset.
-    pub(crate) fn at(text: &str, offset: usize) -> Self {
+    pub(crate) fn from_offset(text: &str, offset: usize) -> Self {
         let before = &text[..text.floor_char_boundary(offset)];
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
         Self { line: before.matches('\n').count() + 1, column: before[line_start..].chars().count() + 1 }
@@ -55,12 +55,12 @@ impl TemplateError {
         Self { kind, position: None, message: message.into() }
     }
 
-    pub(crate) fn at(kind: ErrorKind, text: &str, offset: usize, message: impl Into<String>) -> Self {
-        Self { kind, position: Some(Position::at(text, offset)), message: message.into() }
+    pub(crate) fn at_offset(kind: ErrorKind, text: &str, offset: usize, message: impl Into<String>) -> Self {
+        Self { kind, position: Some(Position::from_offset(text, offset)), message: message.into() }
     }
 
     /// Appends a hint if an action on the line of a syntax error contains an invisible or typographic character.
-    pub(crate) fn with_invisible_cause(mut self, text: &str, left: &str, right: &str) -> Self {
+    pub(crate) fn with_lookalike_hint(mut self, text: &str, left: &str, right: &str) -> Self {
         let position = self.position.filter(|_| self.kind == ErrorKind::Syntax);
         let line = position.and_then(|position| text.lines().nth(position.line.saturating_sub(1))).unwrap_or_default();
         let mut actions = line.split(left).skip(1).map(|rest| rest.split(right).next().unwrap_or(rest));

@@ -26,24 +26,29 @@ pub(crate) struct Function {
     name: &'static str,
     min_arguments: usize,
     max_arguments: usize,
-    run: Run,
+    run: FunctionImpl,
 }
 
-type Run = fn(&Call<'_>) -> CallResult;
+type FunctionImpl = fn(&Call<'_>) -> CallResult;
 
-pub(crate) const fn between(name: &'static str, min_arguments: usize, max_arguments: usize, run: Run) -> Function {
+pub(crate) const fn between(
+    name: &'static str,
+    min_arguments: usize,
+    max_arguments: usize,
+    run: FunctionImpl,
+) -> Function {
     Function { name, min_arguments, max_arguments, run }
 }
 
-pub(crate) const fn exact(name: &'static str, arguments: usize, run: Run) -> Function {
+pub(crate) const fn exact(name: &'static str, arguments: usize, run: FunctionImpl) -> Function {
     between(name, arguments, arguments, run)
 }
 
-const fn variadic(name: &'static str, min_arguments: usize, run: Run) -> Function {
+const fn variadic(name: &'static str, min_arguments: usize, run: FunctionImpl) -> Function {
     between(name, min_arguments, usize::MAX, run)
 }
 
-static ALL: LazyLock<HashMap<&'static str, &'static Function>> = LazyLock::new(|| {
+static FUNCTIONS_BY_NAME: LazyLock<HashMap<&'static str, &'static Function>> = LazyLock::new(|| {
     let tables = [
         crate::data::FUNCTIONS,
         builtin::FUNCTIONS,
@@ -57,11 +62,11 @@ static ALL: LazyLock<HashMap<&'static str, &'static Function>> = LazyLock::new(|
 });
 
 pub(crate) fn find(name: &str) -> Option<&'static Function> {
-    ALL.get(name).copied()
+    FUNCTIONS_BY_NAME.get(name).copied()
 }
 
 /// The reason a consul-template function is unavailable, worded to follow the function's name in an error message.
-pub(crate) fn why_unavailable(name: &str) -> Option<&'static str> {
+pub(crate) fn unavailable_reason(name: &str) -> Option<&'static str> {
     Some(match name {
         "connect" | "caRoots" | "caLeaf" | "peerings" | "partitions" | "exportedServices" | "importedServices" => {
             "needs Consul's service mesh, which nomadd does not have"
@@ -82,21 +87,21 @@ pub(crate) fn why_unavailable(name: &str) -> Option<&'static str> {
 }
 
 /// The closest function name, for a "did you mean" hint.
-pub(crate) fn similar(name: &str) -> Option<&'static str> {
+pub(crate) fn closest_name(name: &str) -> Option<&'static str> {
     if name.len() > 40 {
         return None;
     }
     let prefixed = find(&format!("sprig_{name}")).map(|function| function.name);
-    prefixed.or_else(|| nomadd_text::nearest(name, ALL.keys().copied()))
+    prefixed.or_else(|| nomadd_text::nearest(name, FUNCTIONS_BY_NAME.keys().copied()))
 }
 
 /// Calls a method of a record, if it has one of that name.
-pub(crate) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
-    time::method(receiver, name, call).or_else(|| sprig::method(receiver, name, call))
+pub(crate) fn call_method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
+    time::call_method(receiver, name, call).or_else(|| sprig::call_method(receiver, name, call))
 }
 
 /// Sets a key of a map, unless the map would then contain itself.
-pub(crate) fn store(map: &Rc<Map>, key: &str, value: &Value) -> CallResult<()> {
+pub(crate) fn insert_checked(map: &Rc<Map>, key: &str, value: &Value) -> CallResult<()> {
     if value.contains_map(map) {
         fail!("a map cannot contain itself");
     }

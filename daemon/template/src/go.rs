@@ -17,17 +17,17 @@ pub(crate) use eval::render;
 use crate::error::{ErrorKind, Position, TemplateError};
 
 /// A template that parses and names only functions, variables and templates that exist.
-pub(crate) struct Parsed<'a> {
+pub(crate) struct ParsedTemplate<'a> {
     text: &'a str,
     root: ListNode,
     defines: HashMap<String, ListNode>,
 }
 
-pub(crate) fn parse<'a>(text: &'a str, left: &str, right: &str) -> Result<Parsed<'a>, TemplateError> {
+pub(crate) fn parse<'a>(text: &'a str, left: &str, right: &str) -> Result<ParsedTemplate<'a>, TemplateError> {
     blocks::check(text, left, right)?;
     let (root, defines) = Parser::new(text, left, right).and_then(Parser::parse).map_err(syntax_error)?;
     let defines = defines.into_iter().map(|define| (define.name.to_string(), define.body)).collect();
-    let parsed = Parsed { text, root, defines };
+    let parsed = ParsedTemplate { text, root, defines };
     lint::check(&parsed)?;
     Ok(parsed)
 }

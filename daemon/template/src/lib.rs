@@ -19,10 +19,10 @@ pub mod worker;
 
 use std::sync::Arc;
 
-pub use env_file::{EnvFileError, EnvProblem, parse_env_file};
+pub use env_file::{EnvErrorKind, EnvFileError, parse_env_file};
 pub use error::{ErrorKind, Position, TemplateError};
 pub use limits::{MAX_DEPENDENCIES, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES};
-pub use request::{Engine, Inputs, Rendered, Request, SecretOperation, SecretQuery, Sockaddr, UnknownEngine};
+pub use request::{Engine, Inputs, RenderResult, Request, SecretOperation, SecretQuery, SockaddrFn, UnknownEngine};
 
 use crate::limits::{MAX_DELIMITER_BYTES, STACK_BYTES};
 use crate::pass::Pass;
@@ -35,19 +35,19 @@ pub fn check(text: &str, engine: Engine, left_delim: &str, right_delim: &str) ->
     if engine.is_plain_text(text, left) {
         return Ok(());
     }
-    let checked = on_large_stack(|| match engine {
+    let outcome = on_large_stack(|| match engine {
         Engine::Go => go::parse(text, left, right).map(drop),
         Engine::Tera => tera::check(text, left, right),
     });
-    checked.and_then(|result| result).map_err(|error| error.truncated().with_invisible_cause(text, left, right))
+    outcome.and_then(|result| result).map_err(|error| error.truncated().with_lookalike_hint(text, left, right))
 }
 
 /// Runs one pass of a template. Without `sockaddr`, the function of that name fails.
-pub fn render(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Rendered {
-    on_large_stack(|| render_on_current_thread(request, inputs, sockaddr)).unwrap_or_else(Rendered::failed)
+pub fn render(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) -> RenderResult {
+    on_large_stack(|| render_on_current_thread(request, inputs, sockaddr)).unwrap_or_else(RenderResult::failed)
 }
 
-fn render_on_current_thread(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Rendered {
+fn render_on_current_thread(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) -> RenderResult {
     let pass = Arc::new(Pass::new(request, inputs, sockaddr));
     let Request { text, engine, left_delim, right_delim, .. } = &pass.request;
     let output = check_size(text, left_delim, right_delim).and_then(|(left, right)| {
@@ -55,7 +55,7 @@ fn render_on_current_thread(request: Request, inputs: Inputs, sockaddr: Option<S
             Engine::Go => go::parse(text, left, right).and_then(|parsed| go::render(&parsed, &pass)),
             Engine::Tera => tera::render(&pass, left, right),
         };
-        output.map_err(|error| error.with_invisible_cause(text, left, right))
+        output.map_err(|error| error.with_lookalike_hint(text, left, right))
     });
     pass.finish(output)
 }

@@ -9,49 +9,49 @@ use crate::data::secret_values;
 use crate::error::{CallResult, ErrorKind, TemplateError, fail};
 use crate::limits::MAX_DEPENDENCIES;
 use crate::redact::redact;
-use crate::request::{Inputs, Rendered, Request, SecretQuery, Sockaddr};
+use crate::request::{Inputs, RenderResult, Request, SecretQuery, SockaddrFn};
 
 pub(crate) struct Pass {
     pub request: Request,
-    pub sockaddr: Option<Sockaddr>,
+    pub sockaddr: Option<SockaddrFn>,
     inputs: Inputs,
     /// tera requires its functions to be `Sync`.
-    reads: Mutex<Reads>,
+    dependencies: Mutex<Dependencies>,
 }
 
 #[derive(Default)]
-struct Reads {
-    used: BTreeSet<DataKey>,
+struct Dependencies {
+    data_keys: BTreeSet<DataKey>,
     files: BTreeSet<String>,
     secrets: BTreeSet<SecretQuery>,
     missing: BTreeSet<String>,
 }
 
-impl Reads {
+impl Dependencies {
     fn is_over_limit(&self) -> bool {
-        self.used.len() + self.files.len() + self.secrets.len() > MAX_DEPENDENCIES
+        self.data_keys.len() + self.files.len() + self.secrets.len() > MAX_DEPENDENCIES
     }
 }
 
 impl Pass {
-    pub fn new(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Self {
-        Self { request, sockaddr, inputs, reads: Mutex::default() }
+    pub fn new(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) -> Self {
+        Self { request, sockaddr, inputs, dependencies: Mutex::default() }
     }
 
-    fn reads(&self) -> MutexGuard<'_, Reads> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    fn dependencies(&self) -> MutexGuard<'_, Dependencies> {
+        self.dependencies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the value of a key. If it has not been fetched yet, `name` is recorded as missing.
     pub fn read(&self, key: DataKey, name: &str) -> Option<&DataValue> {
         let value = self.inputs.data.get(&key);
-        let mut reads = self.reads();
-        if reads.is_over_limit() {
+        let mut dependencies = self.dependencies();
+        if dependencies.is_over_limit() {
             return None;
         }
-        reads.used.insert(key);
+        dependencies.data_keys.insert(key);
         if value.is_none() {
-            reads.missing.insert(name.to_owned());
+            dependencies.missing.insert(name.to_owned());
         }
         value.map(|value| &**value)
     }
@@ -59,29 +59,29 @@ impl Pass {
     /// Returns Vault's response to a request. If it has not been fetched yet, the request is recorded as missing.
     pub fn read_secret(&self, query: SecretQuery) -> Option<&str> {
         let response = self.inputs.secrets.get(&query);
-        let mut reads = self.reads();
-        if reads.is_over_limit() {
+        let mut dependencies = self.dependencies();
+        if dependencies.is_over_limit() {
             return None;
         }
         if response.is_none() {
-            reads.missing.insert(query.to_string());
+            dependencies.missing.insert(query.to_string());
         }
-        reads.secrets.insert(query);
+        dependencies.secrets.insert(query);
         response.map(|response| &**response)
     }
 
     /// Records `name` as missing from the fetched data, so that the pass produces no output.
-    pub fn wait_for(&self, name: &str) {
-        self.reads().missing.insert(name.to_owned());
+    pub fn mark_missing(&self, name: &str) {
+        self.dependencies().missing.insert(name.to_owned());
     }
 
     pub fn read_file(&self, path: &str) -> CallResult<&[u8]> {
-        self.reads().files.insert(path.to_owned());
+        self.dependencies().files.insert(path.to_owned());
         match self.inputs.files.get(path) {
             Some(Ok(content)) => Ok(&content.0),
             Some(Err(reason)) => fail!("{reason}"),
             None => {
-                self.wait_for(&format!("file({path})"));
+                self.mark_missing(&format!("file({path})"));
                 Ok(&[])
             }
         }
@@ -94,23 +94,23 @@ impl Pass {
         Ok(())
     }
 
-    pub fn finish(&self, output: Result<Vec<u8>, TemplateError>) -> Rendered {
-        let reads = std::mem::take(&mut *self.reads());
-        if reads.is_over_limit() {
+    pub fn finish(&self, output: Result<Vec<u8>, TemplateError>) -> RenderResult {
+        let dependencies = std::mem::take(&mut *self.dependencies());
+        if dependencies.is_over_limit() {
             let message = format!("the template reads more than {MAX_DEPENDENCIES} services, variables and files");
-            return Rendered::failed(TemplateError::new(ErrorKind::Limit, message));
+            return RenderResult::failed(TemplateError::new(ErrorKind::Limit, message));
         }
-        let Reads { used, files, secrets, missing } = reads;
+        let Dependencies { data_keys, files, secrets, missing } = dependencies;
         let output = match output {
             // Missing data reads as empty, so an error of such a pass may disappear when the data arrives.
             Ok(_) | Err(TemplateError { kind: ErrorKind::Execution, .. }) if !missing.is_empty() => Ok(None),
             Ok(bytes) => Ok(Some(Redacted(Bytes(bytes)))),
-            Err(error) => Err(self.without_secrets(error).truncated()),
+            Err(error) => Err(self.redact_error(error).truncated()),
         };
-        Rendered { output, used, files, secrets, missing }
+        RenderResult { output, data_keys, files, secrets, missing }
     }
 
-    fn without_secrets(&self, error: TemplateError) -> TemplateError {
+    fn redact_error(&self, error: TemplateError) -> TemplateError {
         let variables = self.inputs.data.values().filter_map(|value| value.variable.as_ref());
         let vault_values: Vec<String> = self.inputs.secrets.values().flat_map(|json| secret_values(json)).collect();
         let tokens =

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::TemplateError;
 
 /// Expands a go-sockaddr template, such as `{{ GetPrivateIP }}`, against the interfaces of the host.
-pub type Sockaddr = fn(&str) -> Result<String, String>;
+pub type SockaddrFn = fn(&str) -> Result<String, String>;
 
 /// The syntax of a template.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,11 +120,12 @@ pub struct Inputs {
 
 /// The result of one pass.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Rendered {
+pub struct RenderResult {
     /// The output, or `None` while something is missing.
     pub output: Result<Option<Redacted<Bytes>>, TemplateError>,
     /// The data that the pass read or tried to read.
-    pub used: BTreeSet<DataKey>,
+    #[serde(rename = "used")]
+    pub data_keys: BTreeSet<DataKey>,
     /// The files that the pass read or tried to read.
     pub files: BTreeSet<String>,
     /// The Vault requests of the pass.
@@ -133,21 +134,21 @@ pub struct Rendered {
     pub missing: BTreeSet<String>,
 }
 
-impl Rendered {
+impl RenderResult {
     /// A pass that failed before it read anything.
     pub fn failed(error: TemplateError) -> Self {
-        Self::without_reads(Err(error))
+        Self::without_dependencies(Err(error))
     }
 
     /// The result of a template that has no actions.
-    pub fn plain(text: &str) -> Self {
-        Self::without_reads(Ok(Some(Redacted(Bytes(text.into())))))
+    pub fn from_plain_text(text: &str) -> Self {
+        Self::without_dependencies(Ok(Some(Redacted(Bytes(text.into())))))
     }
 
-    fn without_reads(output: Result<Option<Redacted<Bytes>>, TemplateError>) -> Self {
+    fn without_dependencies(output: Result<Option<Redacted<Bytes>>, TemplateError>) -> Self {
         Self {
             output,
-            used: BTreeSet::new(),
+            data_keys: BTreeSet::new(),
             files: BTreeSet::new(),
             secrets: BTreeSet::new(),
             missing: BTreeSet::new(),

@@ -13,7 +13,7 @@ use crate::pass::Pass;
 use crate::request::{Inputs, Request};
 
 /// The name has no suffix, so tera escapes nothing.
-const NAME: &str = "template";
+const TEMPLATE_NAME: &str = "template";
 const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 /// tera's parser recurses once for each `elif`.
 const MAX_ELIFS: usize = 500;
@@ -29,7 +29,8 @@ pub(crate) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
 pub(crate) fn render(pass: &Arc<Pass>, left: &str, right: &str) -> Result<Vec<u8>, TemplateError> {
     let tera = compile(&pass.request.text, left, right, pass)?;
     let mut output = BoundedOutput(Vec::new());
-    tera.render_to(NAME, &Context::new(), &mut output).map_err(|error| convert(&error, ErrorKind::Execution))?;
+    tera.render_to(TEMPLATE_NAME, &Context::new(), &mut output)
+        .map_err(|error| convert_error(&error, ErrorKind::Execution))?;
     Ok(output.0)
 }
 
@@ -45,7 +46,8 @@ fn compile(text: &str, left: &str, right: &str, pass: &Arc<Pass>) -> Result<Tera
         TemplateError::new(ErrorKind::Syntax, "tera's delimiters have two bytes each and differ from {% and {#")
     })?;
     bindings::register(&mut tera, pass);
-    tera.add_raw_template(NAME, text).map_err(|error| explain_unknown(convert(&error, ErrorKind::Syntax)))?;
+    tera.add_raw_template(TEMPLATE_NAME, text)
+        .map_err(|error| explain_unknown_function(convert_error(&error, ErrorKind::Syntax)))?;
     Ok(tera)
 }
 
@@ -73,7 +75,7 @@ fn check_cost(text: &str) -> Result<(), TemplateError> {
     Err(TemplateError::new(ErrorKind::Limit, message))
 }
 
-fn convert(error: &tera::Error, kind: ErrorKind) -> TemplateError {
+fn convert_error(error: &tera::Error, kind: ErrorKind) -> TemplateError {
     match error.kind() {
         tera::ErrorKind::SyntaxError(report) | tera::ErrorKind::RenderingError(report) => {
             let position = Position { line: report.span().start_line, column: report.span().start_col + 1 };
@@ -95,16 +97,16 @@ fn convert(error: &tera::Error, kind: ErrorKind) -> TemplateError {
 }
 
 /// Explains why a function is unavailable if it is one of consul-template's.
-fn explain_unknown(error: TemplateError) -> TemplateError {
+fn explain_unknown_function(error: TemplateError) -> TemplateError {
     let Some(name) = error.message.strip_prefix("Unknown function `").and_then(|rest| rest.strip_suffix('`')) else {
         return error;
     };
-    match crate::functions::why_unavailable(name) {
+    match crate::functions::unavailable_reason(name) {
         Some(reason) => {
             TemplateError { kind: ErrorKind::Unsupported, message: format!("function {name:?} {reason}"), ..error }
         }
         None => TemplateError {
-            message: format!("function {name:?} not defined; there are {}", bindings::names()),
+            message: format!("function {name:?} not defined; there are {}", bindings::function_names()),
             ..error
         },
     }

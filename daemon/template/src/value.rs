@@ -52,7 +52,7 @@ pub(crate) struct Record {
 }
 
 /// The Go type of a variable's item, which coerces to its value wherever a string is expected.
-pub(crate) const ITEM: &str = "NomadVarItem";
+pub(crate) const VARIABLE_ITEM_TYPE: &str = "NomadVarItem";
 
 impl PartialEq for Map {
     fn eq(&self, other: &Self) -> bool {
@@ -74,12 +74,12 @@ impl Map {
     }
 
     /// The zero value of the map's elements.
-    pub fn zero(&self) -> Value {
+    pub fn zero_value(&self) -> Value {
         match self.kind {
             MapKind::Any => Value::Nil,
             MapKind::Strings => "".into(),
             MapKind::Lists | MapKind::ListsByNumber => Value::list::<Value>([]),
-            MapKind::Items(_) => Value::item("", "", &Value::Nil),
+            MapKind::Items(_) => Value::variable_item("", "", &Value::Nil),
         }
     }
 
@@ -124,11 +124,11 @@ impl Value {
     }
 
     /// An item of the variable `parent`.
-    pub fn item(key: &str, value: &str, parent: &Value) -> Self {
+    pub fn variable_item(key: &str, value: &str, parent: &Value) -> Self {
         let metadata = parent.field("Metadata").unwrap_or(Self::Nil);
         let fields =
             vec![("Key", key.into()), ("Value", value.into()), ("Metadata", metadata), ("Parent", parent.clone())];
-        Self::stringer(ITEM, value, fields)
+        Self::stringer(VARIABLE_ITEM_TYPE, value, fields)
     }
 
     pub fn from_bytes(bytes: Vec<u8>) -> Self {
@@ -146,7 +146,7 @@ impl Value {
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Self::Str(text) => Some(text),
-            Self::Record(record) if record.type_name == ITEM => record.text.as_deref(),
+            Self::Record(record) if record.type_name == VARIABLE_ITEM_TYPE => record.text.as_deref(),
             _ => None,
         }
     }
@@ -158,7 +158,7 @@ impl Value {
         }
     }
 
-    pub fn is_true(&self) -> bool {
+    pub fn is_truthy(&self) -> bool {
         match self {
             Self::Nil => false,
             Self::Bool(value) => *value,
@@ -276,7 +276,7 @@ impl Serialize for Value {
             Self::Float(value) => serializer.serialize_f64(*value),
             Self::List(items) => serializer.collect_seq(items.iter()),
             Self::Map(map) => serializer.collect_map(map.entries().iter()),
-            Self::Record(record) if record.type_name != ITEM => {
+            Self::Record(record) if record.type_name != VARIABLE_ITEM_TYPE => {
                 serializer.collect_map(record.fields.iter().map(|(name, value)| (name, value)))
             }
             Self::Str(_) | Self::Bytes(_) | Self::Record(_) => serializer.collect_str(self),

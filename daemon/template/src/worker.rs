@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::error::{ErrorKind, TemplateError};
 use crate::limits::{MAX_OUTPUT_BYTES, STACK_BYTES};
-use crate::request::{Inputs, Rendered, Request, Sockaddr};
+use crate::request::{Inputs, RenderResult, Request, SockaddrFn};
 
 /// The `argv[0]` that makes the agent's binary run as a worker.
 pub const PROGRAM_NAME: &str = "nomadd-template";
@@ -42,7 +42,7 @@ pub fn encode_request(request: &Request, inputs: &Inputs) -> io::Result<Vec<u8>>
 }
 
 /// Decodes a response without its length prefix.
-pub fn decode_response(bytes: &[u8]) -> io::Result<Rendered> {
+pub fn decode_response(bytes: &[u8]) -> io::Result<RenderResult> {
     rmp_serde::from_slice(bytes).map_err(io::Error::other)
 }
 
@@ -60,15 +60,15 @@ pub fn exceeded_limit(status: ExitStatus) -> Option<TemplateError> {
 }
 
 /// Runs the worker.
-pub fn main(sockaddr: Sockaddr) -> ExitCode {
-    let served = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || serve(sockaddr));
-    match served.map(std::thread::JoinHandle::join) {
+pub fn main(sockaddr: SockaddrFn) -> ExitCode {
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || serve(sockaddr));
+    match thread.map(std::thread::JoinHandle::join) {
         Ok(Ok(Ok(()))) => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }
 }
 
-fn serve(sockaddr: Sockaddr) -> io::Result<()> {
+fn serve(sockaddr: SockaddrFn) -> io::Result<()> {
     // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc the score stays
     // unchanged.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
@@ -78,15 +78,16 @@ fn serve(sockaddr: Sockaddr) -> io::Result<()> {
     set_soft_limit(Resource::Data, MAX_MEMORY_BYTES + STACK_BYTES as u64)?;
     let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
     while let Some(frame) = read_frame(&mut input)? {
-        let used = clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
-        set_soft_limit(Resource::Cpu, used + 1 + MAX_CPU_SECONDS)?;
+        let cpu_seconds_used = clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
+        set_soft_limit(Resource::Cpu, cpu_seconds_used + 1 + MAX_CPU_SECONDS)?;
         let (request, inputs) = rmp_serde::from_slice(&frame).map_err(io::Error::other)?;
         let rendered = std::panic::catch_unwind(|| crate::render_on_current_thread(request, inputs, Some(sockaddr)));
-        let failed = |kind, message| Rendered::failed(TemplateError::new(kind, message));
+        let failure = |kind, message| RenderResult::failed(TemplateError::new(kind, message));
         let mut response =
-            encode(&rendered.unwrap_or_else(|_| failed(ErrorKind::Execution, "the template engine failed")))?;
+            encode(&rendered.unwrap_or_else(|_| failure(ErrorKind::Execution, "the template engine failed")))?;
         if response.len() > MAX_RESPONSE_BYTES {
-            response = encode(&failed(ErrorKind::Limit, "the names of the data that the template reads are too long"))?;
+            response =
+                encode(&failure(ErrorKind::Limit, "the names of the data that the template reads are too long"))?;
         }
         output.write_all(&response)?;
         output.flush()?;

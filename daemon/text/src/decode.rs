@@ -69,11 +69,11 @@ pub fn normalize(text: &str) -> Cow<'_, str> {
 pub fn decode_verbatim(bytes: &[u8]) -> Result<String, DecodeError> {
     match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(DecodeError::Utf32),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16_bytes(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16_bytes(rest, u16::from_be_bytes),
         // Without a byte order mark, the zero bytes of leading ASCII characters identify UTF-16.
-        [1..=0x7f, 0, 1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, 0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes),
+        [1..=0x7f, 0, 1..=0x7f, 0, ..] => decode_utf16_bytes(bytes, u16::from_le_bytes),
+        [0, 1..=0x7f, 0, 1..=0x7f, ..] => decode_utf16_bytes(bytes, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).map(str::to_owned).map_err(|error| {
             let (line, column) = position_after(&rest[..error.valid_up_to()]);
             DecodeError::NotUtf8 { line, column }
@@ -94,7 +94,7 @@ fn position_after(prefix: &[u8]) -> (usize, usize) {
     (text.matches(['\r', '\n']).count() + 1, last_line.chars().count() + 1)
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
+fn decode_utf16_bytes(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return Err(DecodeError::NotUtf16) };
     char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().map_err(|_| DecodeError::NotUtf16)
 }
@@ -104,19 +104,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn utf8_and_utf16_give_the_same_text() {
+    fn utf8_and_utf16_decode_to_the_same_text() {
         let text = "name = \"Zoë 🙂\"\r\n";
-        for saved in [text.to_owned(), format!("\u{feff}{text}")] {
-            let little: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big: Vec<u8> = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [saved.as_bytes(), &little, &big] {
+        for variant in [text.to_owned(), format!("\u{feff}{text}")] {
+            let little_endian: Vec<u8> = variant.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big_endian: Vec<u8> = variant.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [variant.as_bytes(), &little_endian, &big_endian] {
                 assert_eq!(decode(bytes).as_deref(), Ok(text));
             }
         }
     }
 
     #[test]
-    fn other_encodings_are_named() {
+    fn other_encodings_are_rejected_with_a_specific_error() {
         assert_eq!(decode(b"a = 1\nb = \"Zo\xeb\"\n"), Err(DecodeError::NotUtf8 { line: 2, column: 8 }));
         assert_eq!(decode(b"\xff\xfea\0b"), Err(DecodeError::NotUtf16));
         assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(DecodeError::Utf32));

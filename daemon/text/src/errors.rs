@@ -38,17 +38,17 @@ mod tests {
     use super::*;
 
     #[derive(Debug, thiserror::Error)]
-    enum Failure {
+    enum TestError {
         #[error("cannot open a.hcl")]
-        Plain(#[source] std::io::Error),
+        SourceOmitted(#[source] std::io::Error),
         #[error("cannot open a.hcl: {0}")]
-        Repeating(#[source] std::io::Error),
+        SourceInMessage(#[source] std::io::Error),
     }
 
     #[test]
-    fn chain_names_each_cause_once_without_errno() {
+    fn chain_includes_each_cause_once_without_errno() {
         let missing = || std::io::Error::from_raw_os_error(2);
-        for error in [Failure::Plain(missing()), Failure::Repeating(missing())] {
+        for error in [TestError::SourceOmitted(missing()), TestError::SourceInMessage(missing())] {
             assert_eq!(error_chain(&error), "cannot open a.hcl: No such file or directory");
         }
     }

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn controls_are_escaped_and_other_text_is_kept() {
+    fn only_control_characters_are_escaped() {
         assert_eq!(escape_control("a\x1b[2J\n\x7f\u{9b}\u{202e}"), r"a\x1b[2J\n\x7f\u{9b}\u{202e}");
         assert!(matches!(escape_control("Zoë \"🙂\" \\"), Cow::Borrowed(_)));
     }

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lookalike_in_the_line_of_the_error_is_named() {
+    fn reports_a_lookalike_on_the_error_line() {
         for (source, expected) in [
             ("a = 1\n\u{a0}b = 2", "no-break space (U+00A0)"),
             ("a = 1\nb = \"x\u{201d}\n", "curly quote (U+201D)"),
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_comments_and_crlf_are_not_blamed() {
+    fn ignores_strings_comments_and_crlf() {
         assert_eq!(lookalike_hint("a = \"\u{201c}x\u{201d}\" b # \u{2013}\r\n", 0), None);
         assert_eq!(lookalike_hint("a =\r\n", 3), None);
     }

@@ -44,28 +44,28 @@ mod tests {
 
     use super::*;
 
-    fn text(asset: &Asset) -> String {
+    fn decompress(asset: &Asset) -> String {
         let mut text = String::new();
         flate2::read::GzDecoder::new(asset.gzip).read_to_string(&mut text).unwrap();
         text
     }
 
     /// The assets that the index page loads immediately.
-    fn first_load() -> Vec<&'static Asset> {
-        let page = text(index());
+    fn initial_assets() -> Vec<&'static Asset> {
+        let page = decompress(index());
         let paths = page.split('"').filter_map(|part| part.strip_prefix("/ui/"));
         paths.map(|path| asset(path).unwrap_or_else(|| panic!("{path} is not in the bundle"))).collect()
     }
 
     #[test]
-    fn the_first_load_is_within_its_budget() {
-        let size = index().gzip.len() + first_load().iter().map(|asset| asset.gzip.len()).sum::<usize>();
+    fn initial_load_is_within_the_size_budget() {
+        let size = index().gzip.len() + initial_assets().iter().map(|asset| asset.gzip.len()).sum::<usize>();
         assert!(size <= 150_000, "{size} bytes");
     }
 
     #[test]
-    fn only_the_page_is_revalidated() {
-        assert!(!index().immutable && text(index()).starts_with("<!doctype html>"));
+    fn only_the_index_page_is_revalidated() {
+        assert!(!index().immutable && decompress(index()).starts_with("<!doctype html>"));
         assert!(ASSETS.iter().all(|asset| asset.immutable));
         assert!(asset("../Cargo.toml").is_none());
     }

@@ -10,5 +10,5 @@ pub mod wire;
 
 pub use client::{CallError, CsiClient};
 pub use fingerprint::{PluginKind, fingerprint};
-pub use publisher::{Grant, Publisher};
-pub use registry::{Plugin, Registry, Role};
+pub use publisher::{GrantedClaim, Publisher};
+pub use registry::{Plugin, PluginRole, Registry};

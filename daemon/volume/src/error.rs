@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use nomadd_model::{AllocationId, VolumeError};
 
-use crate::csi::{CallError, Role};
+use crate::csi::{CallError, PluginRole};
 
 /// Why an operation on a volume failed.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum Error {
     Call(#[from] CallError),
     /// The plugin is not running on this node.
     #[error("the CSI {role} plugin {id:?} is not running on this node; see `nomadctl plugin status {id}`")]
-    NoPlugin { id: String, role: Role },
+    NoPlugin { id: String, role: PluginRole },
     /// The plugin reports that it is not ready.
     #[error("the plugin reports that it is not ready")]
     NotReady,
@@ -75,7 +75,7 @@ impl From<Error> for VolumeError {
 }
 
 /// Runs file I/O on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::ShuttingDown))

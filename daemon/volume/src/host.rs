@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use nomadd_model::HostVolume;
 
-use crate::error::{Error, blocking};
+use crate::error::{Error, run_blocking};
 use crate::lock::KeyedLock;
-use crate::records::{Records, create_private};
+use crate::records::{RecordStore, create_private_dir};
 
 /// The plugin of a volume that specifies none.
 pub const DEFAULT_PLUGIN: &str = mkdir::ID;
@@ -35,14 +35,14 @@ pub struct HostSettings {
 #[derive(Debug)]
 pub struct HostVolumes {
     settings: HostSettings,
-    records: Records,
-    names: KeyedLock,
+    records: RecordStore,
+    name_locks: KeyedLock,
 }
 
 impl HostVolumes {
     /// Creates the manager without accessing the disk.
     pub fn new(settings: HostSettings) -> Self {
-        Self { records: Records(settings.records_dir.clone()), settings, names: KeyedLock::default() }
+        Self { records: RecordStore(settings.records_dir.clone()), settings, name_locks: KeyedLock::default() }
     }
 
     /// The versions of the working plugins, by ID. Failing ones are logged.
@@ -53,15 +53,15 @@ impl HostVolumes {
     }
 
     /// The persisted volumes of this node, whether or not they are available.
-    pub async fn recorded(&self) -> Result<Vec<HostVolume>, Error> {
+    pub async fn stored_volumes(&self) -> Result<Vec<HostVolume>, Error> {
         self.records.load().await
     }
 
     /// Creates, updates or registers a volume, and returns it with its path and capacity. A failure deletes nothing.
     pub async fn create(&self, volume: HostVolume) -> Result<HostVolume, Error> {
-        let _guard = self.names.lock(&volume.name).await;
-        let recorded = self.recorded().await?;
-        if let Some(other) = recorded.iter().find(|it| it.name == volume.name && it.id != volume.id) {
+        let _guard = self.name_locks.lock(&volume.name).await;
+        let stored = self.stored_volumes().await?;
+        if let Some(other) = stored.iter().find(|existing| existing.name == volume.name && existing.id != volume.id) {
             let HostVolume { name, id, .. } = other;
             return Err(Error::Invalid(format!("this node already has a host volume named {name:?}, with ID {id}")));
         }
@@ -70,20 +70,20 @@ impl HostVolumes {
 
     /// Makes a persisted volume available again, as after a reboot. Returns `None` if it was deleted meanwhile.
     pub async fn restore(&self, volume: &HostVolume) -> Result<Option<HostVolume>, Error> {
-        let _guard = self.names.lock(&volume.name).await;
+        let _guard = self.name_locks.lock(&volume.name).await;
         let Some(volume) = self.records.get(&volume.id).await? else { return Ok(None) };
         self.provision(volume).await.map(Some)
     }
 
     /// Deletes a volume and its data. For a registered volume only the record is removed.
     pub async fn delete(&self, volume: HostVolume) -> Result<(), Error> {
-        let _guard = self.names.lock(&volume.name).await;
+        let _guard = self.name_locks.lock(&volume.name).await;
         let volume = self.records.get(&volume.id).await?.unwrap_or(volume);
         match volume.plugin_id.as_str() {
             "" => {}
             mkdir::ID => {
                 let path = mkdir::path(&self.settings.volumes_dir, &volume);
-                blocking(move || crate::mount::remove_tree(&path).map_err(Error::io("remove", &path))).await?;
+                run_blocking(move || crate::mount::remove_tree(&path).map_err(Error::io("remove", &path))).await?;
             }
             _ => external::delete(&self.settings, &volume).await?,
         }
@@ -93,13 +93,13 @@ impl HostVolumes {
     async fn provision(&self, mut volume: HostVolume) -> Result<HostVolume, Error> {
         if !volume.plugin_id.is_empty() {
             let directory = self.settings.volumes_dir.clone();
-            blocking(move || require_mounted(&directory).and_then(|()| create_private(&directory))).await?;
+            run_blocking(move || require_mounted(&directory).and_then(|()| create_private_dir(&directory))).await?;
         }
         if volume.plugin_id == mkdir::ID {
             let path = mkdir::path(&self.settings.volumes_dir, &volume);
             let options = mkdir::Options::parse(&volume.parameters)?;
             (volume.host_path, volume.capacity_bytes) = (path.to_string_lossy().into_owned(), 0);
-            blocking(move || options.create(&path).map_err(Error::io("create", &path))).await?;
+            run_blocking(move || options.create(&path).map_err(Error::io("create", &path))).await?;
         } else if !volume.plugin_id.is_empty() {
             (volume.host_path, volume.capacity_bytes) = external::create(&self.settings, &volume).await?;
         }
@@ -107,7 +107,7 @@ impl HostVolumes {
         if !path.is_absolute() {
             return Err(Error::Invalid(format!("the volume's path {:?} is not absolute", volume.host_path)));
         }
-        blocking(move || {
+        run_blocking(move || {
             require_mounted(&path)?;
             std::fs::metadata(&path).map(drop).map_err(Error::io("find the volume's path", &path))
         })
@@ -122,7 +122,7 @@ impl HostVolumes {
 
 /// Rejects a path whose file system is not mounted yet: a database would initialise itself in the empty directory.
 fn require_mounted(path: &Path) -> Result<(), Error> {
-    nomadd_runtime::mounts::missing(path).map_or(Ok(()), |reason| Err(Error::Invalid(reason)))
+    nomadd_runtime::mounts::missing_mount_error(path).map_or(Ok(()), |reason| Err(Error::Invalid(reason)))
 }
 
 #[cfg(test)]

@@ -21,26 +21,26 @@ struct MountInfo {
 /// Whether `path`, which must contain no symlinks, is a mount point. The mounted file system is not accessed, so a hung
 /// one does not block this.
 pub fn is_mount_point(path: &Path) -> io::Result<bool> {
-    Ok(table()?.iter().any(|mount| mount.point == path))
+    Ok(read_mount_table()?.iter().any(|mount| mount.point == path))
 }
 
 /// The mount points strictly below `directory`, which must contain no symlinks.
 pub fn mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let points = table()?.into_iter().map(|mount| mount.point);
+    let points = read_mount_table()?.into_iter().map(|mount| mount.point);
     Ok(points.filter(|point| point.starts_with(directory) && point != directory).collect())
 }
 
 /// Bind-mounts `source` at `target`. Neither path may contain a symlink.
 pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
-    let (source, target) = (resolve(source)?, resolve(target)?);
+    let (source, target) = (open_no_symlinks(source)?, open_no_symlinks(target)?);
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-    Ok(nix::mount::mount(Some(&in_proc(&source)), &in_proc(&target), NONE, flags, NONE)?)
+    Ok(nix::mount::mount(Some(&proc_fd_path(&source)), &proc_fd_path(&target), NONE, flags, NONE)?)
 }
 
 /// Makes the bind mount at `target` read-only.
 pub fn make_read_only(target: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-    Ok(nix::mount::mount(NONE, &in_proc(&resolve(target)?), NONE, flags, NONE)?)
+    Ok(nix::mount::mount(NONE, &proc_fd_path(&open_no_symlinks(target)?), NONE, flags, NONE)?)
 }
 
 /// Unmounts `target`, and fails if it is in use.
@@ -51,16 +51,16 @@ pub fn unmount(target: &Path) -> io::Result<()> {
 /// Ensures that a container's mounts below `directory` propagate to the host. If the enclosing mount is not shared, the
 /// directory becomes a separate shared mount.
 pub fn make_shared(directory: &Path) -> io::Result<()> {
-    let table = table()?;
+    let table = read_mount_table()?;
     // Of mounts at the same path the last one is on top, and `max_by_key` returns the last maximum.
-    let above = table.iter().filter(|mount| directory.starts_with(&mount.point));
-    match above.max_by_key(|mount| mount.point.as_os_str().len()) {
+    let enclosing = table.iter().filter(|mount| directory.starts_with(&mount.point));
+    match enclosing.max_by_key(|mount| mount.point.as_os_str().len()) {
         Some(mount) if mount.is_shared => return Ok(()),
         Some(mount) if mount.point == directory => {}
         _ => bind(directory, directory)?,
     }
     let flags = MsFlags::MS_SHARED | MsFlags::MS_REC;
-    Ok(nix::mount::mount(NONE, &in_proc(&resolve(directory)?), NONE, flags, NONE)?)
+    Ok(nix::mount::mount(NONE, &proc_fd_path(&open_no_symlinks(directory)?), NONE, flags, NONE)?)
 }
 
 /// Removes a directory tree, unless something is mounted at or below it.
@@ -72,26 +72,29 @@ pub fn remove_tree(directory: &Path) -> io::Result<()> {
         Ok(_) => {}
     }
     let directory = std::fs::canonicalize(directory)?;
-    if let Some(mount) = table()?.iter().find(|mount| mount.point.starts_with(&directory)) {
+    if let Some(mount) = read_mount_table()?.iter().find(|mount| mount.point.starts_with(&directory)) {
         return Err(io::Error::other(format!("{} is a mount point; unmount it first", mount.point.display())));
     }
     std::fs::remove_dir_all(directory)
 }
 
-fn resolve(path: &Path) -> io::Result<OwnedFd> {
+fn open_no_symlinks(path: &Path) -> io::Result<OwnedFd> {
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
     Ok(nix::fcntl::openat2(AT_FDCWD, path, how)?)
 }
 
-fn in_proc(file: &OwnedFd) -> PathBuf {
+fn proc_fd_path(file: &OwnedFd) -> PathBuf {
     format!("/proc/thread-self/fd/{}", file.as_raw_fd()).into()
 }
 
-fn table() -> io::Result<Vec<MountInfo>> {
-    Ok(std::fs::read("/proc/thread-self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(parse).collect())
+fn read_mount_table() -> io::Result<Vec<MountInfo>> {
+    Ok(std::fs::read("/proc/thread-self/mountinfo")?
+        .split(|byte| *byte == b'\n')
+        .filter_map(parse_mountinfo_line)
+        .collect())
 }
 
-fn parse(line: &[u8]) -> Option<MountInfo> {
+fn parse_mountinfo_line(line: &[u8]) -> Option<MountInfo> {
     let mut fields = line.split(|byte| *byte == b' ');
     // Whitespace and backslashes in a path are escaped as three octal digits.
     let mut parts = fields.nth(4)?.split(|byte| *byte == b'\\');
@@ -111,8 +114,8 @@ mod tests {
 
     #[test]
     fn mount_points_are_unescaped_and_their_propagation_is_read() {
-        let shared = parse(br"36 35 98:0 / /my\040data rw master:2 shared:1 - ext4 /dev/a rw");
+        let shared = parse_mountinfo_line(br"36 35 98:0 / /my\040data rw master:2 shared:1 - ext4 /dev/a rw");
         assert_eq!(shared, Some(MountInfo { point: "/my data".into(), is_shared: true }));
-        assert!(!parse(b"36 35 98:0 / /a rw - tmpfs shared:1 rw").unwrap().is_shared);
+        assert!(!parse_mountinfo_line(b"36 35 98:0 / /a rw - tmpfs shared:1 rw").unwrap().is_shared);
     }
 }

@@ -3,65 +3,65 @@
 use std::time::Instant;
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::load::http::{Connection, request};
+use nomadd_tests::load::http::{Connection, encode_request};
 use nomadd_tests::{Agent, process, until};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::rows::{Better, latency, row};
-use super::tasks::job;
+use super::report::{Better, print_latency_rows, print_row};
+use super::tasks::shell_job;
 
 const JOBS: usize = 70;
 /// The first jobs pull the image and warm caches up, and are not counted.
-const WARM: usize = 10;
+const WARMUP_JOBS: usize = 10;
 /// How many containers run while memory is measured.
-const RUNNING: usize = 20;
+const RUNNING_CONTAINERS: usize = 20;
 
 /// Latency from PUT /v1/jobs until the container's process runs; then the PSS of each container's executor.
-pub async fn start_and_memory() {
+pub async fn startup_latency_and_memory() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let volume = format!("client {{\n  host_volume \"pipes\" {{\n    path = {:?}\n  }}\n}}\n", directory.path());
     let agent = Agent::start(&["-dev"], &volume).await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let registry = Registry::start().await;
     let image = registry.push("bench:1", "", &[]);
     let path = directory.path().join("started");
     let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
     assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
-    let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
+    let mut start_pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let mut samples = Vec::new();
     for number in 0..JOBS {
         let name = format!("container-{number}");
-        let body = request("PUT", "/v1/jobs", container_job(&name, &image).to_string().as_bytes());
+        let body = encode_request("PUT", "/v1/jobs", container_job(&name, &image).to_string().as_bytes());
         let start = Instant::now();
         let reply = connection.send(&body).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
-        started.read_u8().await.expect("the task writes");
-        if number >= WARM {
+        start_pipe.read_u8().await.expect("the task writes");
+        if number >= WARMUP_JOBS {
             samples.push(start.elapsed().as_secs_f64() * 1000.0);
         }
         // The first job stays, so that the image is never collected.
-        if (1..=JOBS - RUNNING).contains(&number) {
-            let purge = request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
+        if (1..=JOBS - RUNNING_CONTAINERS).contains(&number) {
+            let purge = encode_request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
             connection.send(&purge).await.expect("a response");
         }
     }
-    let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARM);
-    latency("PUT /v1/jobs to the container running", &samples, 80.0, &load);
+    let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARMUP_JOBS);
+    print_latency_rows("PUT /v1/jobs to the container running", &samples, 80.0, &load);
     let executors = until("the purged containers have exited", || async {
         let children = process::children(agent.pid());
-        if children.len() == RUNNING { Ok(children) } else { Err(children) }
+        if children.len() == RUNNING_CONTAINERS { Ok(children) } else { Err(children) }
     })
     .await;
     let sizes: Vec<f64> = executors.into_iter().map(pss_megabytes).collect();
-    let load = format!("{RUNNING} containers; the executor, since the launcher has exited");
-    row("memory overhead per container (PSS)", "MB", Better::Lower, &sizes, 1.0, &load);
+    let load = format!("{RUNNING_CONTAINERS} containers; the executor, since the launcher has exited");
+    print_row("memory overhead per container (PSS)", "MB", Better::Lower, &sizes, 1.0, &load);
 }
 
 fn container_job(name: &str, image: &str) -> Value {
-    let mut job = job(name, "service", 1, "trap 'exit 0' TERM INT; echo > /pipes/started; sleep 1000 & wait");
+    let mut job = shell_job(name, "service", 1, "trap 'exit 0' TERM INT; echo > /pipes/started; sleep 1000 & wait");
     let group = &mut job["Job"]["TaskGroups"][0];
     group["Volumes"] = json!({"p": {"Name": "p", "Type": "host", "Source": "pipes"}});
     let task = &mut group["Tasks"][0];

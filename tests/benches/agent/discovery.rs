@@ -10,27 +10,27 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 
-use super::rows::{Better, latency, row};
-use super::tasks::job;
+use super::report::{Better, print_latency_rows, print_row};
+use super::tasks::shell_job;
 
 async fn put(agent: &Agent, path: &str, body: &Value) {
     agent.api().send(Request::put(path).json(body).expect("the body serialises")).await.expect("the request succeeds");
 }
 
-async fn start(more: &str) -> Agent {
+async fn start_agent(extra_config: &str) -> Agent {
     let client = "client {\n  cpu_total_compute = 1000000\n  memory_total_mb = 1000000\n}\n";
-    let agent = Agent::start(&["-dev"], &format!("{client}{more}")).await;
-    agent.node_ready().await;
+    let agent = Agent::start(&["-dev"], &format!("{client}{extra_config}")).await;
+    agent.wait_until_node_ready().await;
     agent
 }
 
-async fn run(agent: &Agent, job: &Value, count: usize) -> Vec<Value> {
+async fn run_job(agent: &Agent, job: &Value, count: usize) -> Vec<Value> {
     put(agent, "/v1/jobs", job).await;
-    let running = |all: &[Value]| all.iter().filter(|one| one["ClientStatus"] == "running").count() == count;
-    agent.allocations_until(job["Job"]["ID"].as_str().expect("an ID"), "all allocations are running", running).await
+    let running = |items: &[Value]| items.iter().filter(|item| item["ClientStatus"] == "running").count() == count;
+    agent.wait_for_allocations(job["Job"]["ID"].as_str().expect("an ID"), "all allocations are running", running).await
 }
 
-fn template() -> Value {
+fn variable_template() -> Value {
     json!([{
         "EmbeddedTmpl": "{{ with nomadVar \"bench\" }}{{ .value }}{{ end }}", "DestPath": "local/value",
         "ChangeMode": "noop", "Splay": 0, "Wait": {"Min": 0, "Max": 0},
@@ -38,15 +38,15 @@ fn template() -> Value {
 }
 
 /// Latency from a variable change until the template is re-rendered, for one task and for 200.
-pub async fn renders() {
+pub async fn template_render_latency() {
     for (count, rounds, goal) in [(1, 100, 5.0), (200, 10, 200.0)] {
-        let agent = start("").await;
+        let agent = start_agent("").await;
         let paths = agent.path().join("paths");
         put(&agent, "/v1/var/bench", &json!({"Items": {"value": "first"}})).await;
         let script = format!("echo $NOMAD_TASK_DIR/value >> {}; exec sleep 1000", paths.display());
-        let mut job = job("reader", "service", count, &script);
-        job["Job"]["TaskGroups"][0]["Tasks"][0]["Templates"] = template();
-        run(&agent, &job, count).await;
+        let mut job = shell_job("reader", "service", count, &script);
+        job["Job"]["TaskGroups"][0]["Tasks"][0]["Templates"] = variable_template();
+        run_job(&agent, &job, count).await;
         let files: Vec<PathBuf> = until("every task has reported its file path", || async {
             let text = std::fs::read_to_string(&paths).unwrap_or_default();
             if text.lines().count() == count { Ok(text.lines().map(PathBuf::from).collect()) } else { Err(text) }
@@ -65,19 +65,19 @@ pub async fn renders() {
             samples.push(start.elapsed().as_secs_f64() * 1000.0);
         }
         let name = format!("PUT /v1/var to the rewritten files of {count} tasks");
-        row(&name, "ms", Better::Lower, &samples, goal, &format!("{rounds} changes; wait and splay 0"));
+        print_row(&name, "ms", Better::Lower, &samples, goal, &format!("{rounds} changes; wait and splay 0"));
     }
 }
 
 /// Latency from PUT /v1/jobs until the process of a task with a service and a template runs.
-pub async fn starts() {
-    let agent = start("").await;
+pub async fn templated_task_latency() {
+    let agent = start_agent("").await;
     put(&agent, "/v1/var/bench", &json!({"Items": {"value": "first"}})).await;
     let mut samples = Vec::new();
     for number in 0..60 {
         let (name, marker) = (format!("quick-{number}"), agent.path().join(format!("started-{number}")));
-        let mut job = job(&name, "service", 1, &format!("echo > {}; exec sleep 1000", marker.display()));
-        job["Job"]["TaskGroups"][0]["Tasks"][0]["Templates"] = template();
+        let mut job = shell_job(&name, "service", 1, &format!("echo > {}; exec sleep 1000", marker.display()));
+        job["Job"]["TaskGroups"][0]["Tasks"][0]["Templates"] = variable_template();
         job["Job"]["TaskGroups"][0]["Services"] = json!([{"Name": name}]);
         let start = Instant::now();
         put(&agent, "/v1/jobs", &job).await;
@@ -86,22 +86,27 @@ pub async fn starts() {
             std::thread::sleep(Duration::from_micros(200));
         }
         samples.push(start.elapsed().as_secs_f64() * 1000.0);
-        agent.ctl(&["job", "stop", "-purge", &name]).await.ok();
+        agent.ctl(&["job", "stop", "-purge", &name]).await.expect_ok();
     }
-    latency("PUT /v1/jobs to the process running, with a service and a template", &samples[10..], 25.0, "50 jobs");
+    print_latency_rows(
+        "PUT /v1/jobs to the process running, with a service and a template",
+        &samples[10..],
+        25.0,
+        "50 jobs",
+    );
 }
 
 /// Answers per second for a service of ten instances.
-pub async fn dns() {
+pub async fn dns_throughput() {
     const WINDOW: usize = 32;
     let port = free_port();
-    let agent = start(&format!(
+    let agent = start_agent(&format!(
         "discovery {{\n  dns_address = \"127.0.0.1:{port}\"\n  consul_api_address = \"off\"\n  task_dns = false\n  systemd_resolved = false\n}}\n"
     ))
     .await;
-    let mut job = job("web", "service", 10, "exec sleep 1000");
+    let mut job = shell_job("web", "service", 10, "exec sleep 1000");
     job["Job"]["TaskGroups"][0]["Services"] = json!([{"Name": "web", "Address": "127.0.1.1${NOMAD_ALLOC_INDEX}"}]);
-    run(&agent, &job, 10).await;
+    run_job(&agent, &job, 10).await;
     let query = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06consul\0\0\x01\0\x01";
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     socket.connect(("127.0.0.1", port)).await.expect("loopback");
@@ -121,15 +126,22 @@ pub async fn dns() {
         }
         samples.push(f64::from(answers) / start.elapsed().as_secs_f64());
     }
-    row("DNS answers for a service of 10 instances", "/s", Better::Higher, &samples, 50_000.0, "UDP, 32 in flight");
+    print_row(
+        "DNS answers for a service of 10 instances",
+        "/s",
+        Better::Higher,
+        &samples,
+        50_000.0,
+        "UDP, 32 in flight",
+    );
 }
 
 /// The CPU use and Raft writes of 2,000 HTTP checks whose status does not change.
-pub async fn checks() {
-    let agent = start("").await;
+pub async fn idle_check_cost() {
+    let agent = start_agent("").await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("its address").port().to_string();
-    let target = tokio::spawn(async move {
+    let check_server = tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
             tokio::spawn(async move {
                 if connection.read(&mut [0; 1024]).await.is_ok() {
@@ -143,15 +155,17 @@ pub async fn checks() {
         }
     });
     let check = |number| json!({"Name": format!("c{number}"), "Type": "http", "Path": "/", "Interval": 10_000_000_000u64, "Timeout": 2_000_000_000});
-    let mut job = job("checked", "batch", 100, "exec sleep 1000");
+    let mut job = shell_job("checked", "batch", 100, "exec sleep 1000");
     let checks: Vec<Value> = (0..20).map(check).collect();
     job["Job"]["TaskGroups"][0]["Services"] =
         json!([{"Name": "checked", "Address": "127.0.0.1", "PortLabel": port, "Checks": checks}]);
-    run(&agent, &job, 100).await;
+    run_job(&agent, &job, 100).await;
     let instances = || agent.get("/v1/service/checked?provider=consul");
     until("all checks pass", || async {
-        let passing =
-            instances().await.as_array().map_or(0, |all| all.iter().filter(|one| one["Status"] == "passing").count());
+        let passing = instances()
+            .await
+            .as_array()
+            .map_or(0, |items| items.iter().filter(|item| item["Status"] == "passing").count());
         if passing == 100 { Ok(()) } else { Err(passing) }
     })
     .await;
@@ -160,8 +174,8 @@ pub async fn checks() {
         stat.split(' ').skip(13).take(2).map(|field| field.parse::<f64>().expect("a number")).sum::<f64>()
     };
     let index = async || {
-        let described = agent.get("/v1/agent/self").await;
-        described["stats"]["raft"]["applied_index"]
+        let agent_self = agent.get("/v1/agent/self").await;
+        agent_self["stats"]["raft"]["applied_index"]
             .as_str()
             .and_then(|index| index.parse::<f64>().ok())
             .expect("an index")
@@ -170,7 +184,7 @@ pub async fn checks() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     // A tick is a hundredth of a second, so ticks per second are percent of a core.
     let load = "100 allocations with 20 checks each, for 20 s";
-    row(
+    print_row(
         "CPU of 2,000 http checks every 10 s",
         "% of a core",
         Better::Lower,
@@ -178,6 +192,13 @@ pub async fn checks() {
         10.0,
         load,
     );
-    row("Raft writes while no check changes", "entries", Better::Lower, &[index().await - first_index], 0.0, load);
-    target.abort();
+    print_row(
+        "Raft writes while no check changes",
+        "entries",
+        Better::Lower,
+        &[index().await - first_index],
+        0.0,
+        load,
+    );
+    check_server.abort();
 }

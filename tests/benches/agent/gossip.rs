@@ -4,43 +4,45 @@
 use std::time::{Duration, Instant};
 
 use nomadd_gossip::hosts::idle_bytes_per_second;
-use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
+use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
 use nomadd_tests::until;
 
-use super::rows::{Better, percentile, row};
+use super::report::{Better, percentile, print_row};
 
 const HOSTS: usize = 50;
 /// The time for join broadcasts to finish. Traffic is then counted for `SAMPLE_WINDOW`.
-const SETTLE: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 const SAMPLE_WINDOW: Duration = Duration::from_secs(9);
 /// How long each network fault lasts.
 const FAULT_DURATION: Duration = Duration::from_secs(10);
 
 /// Starts one server and its clients, and waits until all are ready. `prepare` is called on each client's host before
 /// its agent starts.
-async fn form(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, &Host)) -> (Host, Vec<Host>) {
-    let server = lab.host("s1");
-    server.file("agent.hcl", &server_text("s1", 1, "", ""));
-    server.start("agent", "-config=/tmp/agent.hcl");
-    let hosts: Vec<Host> = (0..clients).map(|number| lab.host(&format!("c{number}"))).collect();
+async fn form_cluster(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, &Host)) -> (Host, Vec<Host>) {
+    let server = lab.add_host("s1");
+    server.write_file("agent.hcl", &server_config("s1", 1, "", ""));
+    server.start_agent("agent", "-config=/tmp/agent.hcl");
+    let hosts: Vec<Host> = (0..clients).map(|number| lab.add_host(&format!("c{number}"))).collect();
     for (number, host) in hosts.iter().enumerate() {
         prepare(number, host, &server);
         let (name, address) = (host.name(), server.address());
-        host.file(
+        host.write_file(
             "agent.hcl",
-            &format!("name = \"{name}\"\n{CLIENT}client {{\n  enabled = true\n  servers = [\"{address}\"]\n}}\n"),
+            &format!(
+                "name = \"{name}\"\n{CLIENT_CONFIG}client {{\n  enabled = true\n  servers = [\"{address}\"]\n}}\n"
+            ),
         );
-        host.start("agent", "-config=/tmp/agent.hcl");
+        host.start_agent("agent", "-config=/tmp/agent.hcl");
     }
     until("all nodes are ready", || async {
-        let ready = with_status(&server, "ready").await?.len();
+        let ready = nodes_with_status(&server, "ready").await?.len();
         if ready == clients { Ok(()) } else { Err(format!("{ready} are ready")) }
     })
     .await;
     (server, hosts)
 }
 
-async fn with_status(server: &Host, status: &str) -> Result<Vec<String>, String> {
+async fn nodes_with_status(server: &Host, status: &str) -> Result<Vec<String>, String> {
     let nodes = server.get("/v1/nodes").await?;
     let matching = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == status);
     Ok(matching.map(|node| node["Name"].as_str().unwrap_or_default().to_owned()).collect())
@@ -48,11 +50,11 @@ async fn with_status(server: &Host, status: &str) -> Result<Vec<String>, String>
 
 /// Time from cutting a host's link until its node is `down`. Every second host drops everything from the server but its
 /// own RPC, so other nodes must probe it as witnesses.
-pub async fn vanished() {
-    on_hosts(|lab| async move {
-        let (server, clients) = form(&lab, 12, |number, host, server| {
+pub async fn failure_detection_time() {
+    with_lab(|lab| async move {
+        let (server, clients) = form_cluster(&lab, 12, |number, host, server| {
             let ports = if number % 2 == 0 { "4646" } else { "{ 4646, 4649 }" };
-            host.drop_in(&format!("ip saddr {} tcp dport {ports}", server.address()));
+            host.drop_incoming(&format!("ip saddr {} tcp dport {ports}", server.address()));
         })
         .await;
         // The server selects witnesses again after three seconds, when all of them have subscribed.
@@ -60,8 +62,8 @@ pub async fn vanished() {
         let mut samples = Vec::new();
         for client in &clients[..6] {
             let started_at = Instant::now();
-            lab.link(client, false);
-            while !with_status(&server, "down")
+            lab.set_link(client, false);
+            while !nodes_with_status(&server, "down")
                 .await
                 .expect("the server responds")
                 .iter()
@@ -74,40 +76,47 @@ pub async fn vanished() {
         }
         let (name, load) =
             ("a host vanishes → down, with its HTTP port unreachable from the servers", "1 server, 12 clients");
-        row(&format!("{name}: p50"), "s", Better::Lower, &samples, 3.0, load);
-        row(&format!("{name}: max"), "s", Better::Lower, &[percentile(&samples, 1.0)], 5.0, load);
+        print_row(&format!("{name}: p50"), "s", Better::Lower, &samples, 3.0, load);
+        print_row(&format!("{name}: max"), "s", Better::Lower, &[percentile(&samples, 1.0)], 5.0, load);
     });
 }
 
 /// Counts the nodes that are falsely marked down under packet loss.
-pub async fn lossy() {
-    on_hosts(|lab| async move {
-        let (server, clients) = form(&lab, 8, |_, host, _| host.drop_in("tcp dport 4646")).await;
-        let downs = || server.log("agent").matches("node missed its heartbeats").count();
-        for (name, dropped) in
+pub async fn false_positives_under_loss() {
+    with_lab(|lab| async move {
+        let (server, clients) = form_cluster(&lab, 8, |_, host, _| host.drop_incoming("tcp dport 4646")).await;
+        let down_count = || server.log("agent").matches("node missed its heartbeats").count();
+        for (name, drop_rule) in
             [("at 10 % packet loss", "numgen random mod 10 0"), ("with all UDP dropped", "meta l4proto udp")]
         {
-            let before = downs();
+            let before = down_count();
             for client in &clients {
                 client.heal();
-                client.drop_in("tcp dport 4646");
-                client.drop_in(dropped);
-                client.drop_out(dropped);
+                client.drop_incoming("tcp dport 4646");
+                client.drop_incoming(drop_rule);
+                client.drop_outgoing(drop_rule);
             }
             tokio::time::sleep(FAULT_DURATION).await;
             let load = "8 clients with the HTTP port closed, for 10 s";
-            row(&format!("false down {name}"), "nodes", Better::Lower, &[(downs() - before) as f64], 0.0, load);
+            print_row(
+                &format!("false down {name}"),
+                "nodes",
+                Better::Lower,
+                &[(down_count() - before) as f64],
+                0.0,
+                load,
+            );
         }
     });
 }
 
 /// The bytes that an idle client sends and receives for gossip, with IP headers.
-pub async fn traffic() {
-    on_hosts(|lab| async move {
-        let (_server, clients) = form(&lab, HOSTS - 1, |_, _, _| ()).await;
-        tokio::time::sleep(SETTLE).await;
-        let counted = &clients[..10];
-        for client in counted {
+pub async fn idle_traffic() {
+    with_lab(|lab| async move {
+        let (_server, clients) = form_cluster(&lab, HOSTS - 1, |_, _, _| ()).await;
+        tokio::time::sleep(SETTLE_TIME).await;
+        let sampled_clients = &clients[..10];
+        for client in sampled_clients {
             client.sh("nft add table inet count && nft add counter inet count gossip");
             for (hook, port) in [
                 ("input", "th dport 4649"),
@@ -120,18 +129,18 @@ pub async fn traffic() {
             }
         }
         let bytes = |client: &Host| {
-            let listed = client.sh("nft list counter inet count gossip");
-            let count = listed.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
+            let counter_output = client.sh("nft list counter inet count gossip");
+            let count = counter_output.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
             (Instant::now(), count.and_then(|count| count.parse::<f64>().ok()).expect("nft prints the counter"))
         };
-        let before: Vec<_> = counted.iter().map(bytes).collect();
+        let before: Vec<_> = sampled_clients.iter().map(bytes).collect();
         tokio::time::sleep(SAMPLE_WINDOW).await;
         let rate = |((end, after), (start, before)): ((Instant, f64), (Instant, f64))| {
             (after - before) / (end - start).as_secs_f64() / 1e3
         };
-        let samples: Vec<f64> = counted.iter().map(bytes).zip(before).map(rate).collect();
+        let samples: Vec<f64> = sampled_clients.iter().map(bytes).zip(before).map(rate).collect();
         assert!(samples.iter().all(|rate| *rate > 0.0), "a client does not gossip");
-        row(
+        print_row(
             "gossip of an idle client among 50 real hosts",
             "KB/s",
             Better::Lower,
@@ -142,5 +151,5 @@ pub async fn traffic() {
     });
     let rate = idle_bytes_per_second(5000).expect("the member sees all others as alive") / 1e3;
     let load = "one real member among 4,999 scripted ones, encrypted, for 10 simulated minutes";
-    row("gossip of an idle client among 5,000 in simulated time", "KB/s", Better::Lower, &[rate], 5.0, load);
+    print_row("gossip of an idle client among 5,000 in simulated time", "KB/s", Better::Lower, &[rate], 5.0, load);
 }

@@ -4,24 +4,24 @@
 use std::time::{Duration, Instant};
 
 use nomadd_tests::Cluster;
-use nomadd_tests::load::http::{Connection, request};
-use nomadd_tests::load::simulated::Simulated;
+use nomadd_tests::load::http::{Connection, encode_request};
+use nomadd_tests::load::simulated::SimulatedNodes;
 use serde_json::json;
 
-use super::rows::{Better, row};
+use super::report::{Better, print_row};
 
 const NODES: usize = 100;
 const ALLOCATIONS: u64 = 1_000;
 const UPDATES: u64 = 5;
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// From the registration of a new version until its deployment has succeeded.
 pub async fn rolling_update() {
     let cluster = Cluster::form(1, 0).await;
     cluster.leader().await;
     let server = &cluster.servers[0];
-    let nodes = Simulated::start(NODES, &[server.rpc_address()]);
-    assert!(nodes.until_count("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
+    let nodes = SimulatedNodes::start(NODES, &[server.rpc_address()]);
+    assert!(nodes.wait_for_count("subscribed", NODES as u64, TIMEOUT).await, "{}", nodes.counts());
     let mut connection = Connection::open_at(&server.host, server.port).await.expect("a connection");
     let mut samples = Vec::new();
     for version in 0..=UPDATES {
@@ -33,7 +33,8 @@ pub async fn rolling_update() {
             }],
         }]}});
         let started_at = Instant::now();
-        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
+        let reply =
+            connection.send(&encode_request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         let mut index = reply.index;
         loop {
@@ -43,12 +44,12 @@ pub async fn rolling_update() {
                 assert_eq!(deployment["TaskGroups"]["g"]["HealthyAllocs"], ALLOCATIONS);
                 break;
             }
-            assert!(started_at.elapsed() < LIMIT, "the deployment does not finish: {deployment}");
+            assert!(started_at.elapsed() < TIMEOUT, "the deployment does not finish: {deployment}");
             index = reply.index;
         }
         // The first version replaces nothing.
         samples.extend((version > 0).then(|| started_at.elapsed().as_secs_f64()));
     }
     let load = "one durable server, 100 simulated nodes, max_parallel 50, min_healthy_time 0";
-    row("rolling update of 1,000 allocations", "s", Better::Lower, &samples, 3.0, load);
+    print_row("rolling update of 1,000 allocations", "s", Better::Lower, &samples, 3.0, load);
 }

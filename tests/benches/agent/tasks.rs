@@ -7,24 +7,25 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::rows::{Better, latency as print_latency, row};
-use nomadd_tests::load::http::{Connection, request};
+use super::report::{Better, print_latency_rows as print_latency, print_row};
+use nomadd_tests::load::http::{Connection, encode_request};
 
 const JOBS: usize = 120;
 /// The first jobs warm caches up and are not counted.
-const WARM: usize = 20;
+const WARMUP_JOBS: usize = 20;
 
 /// Latency from PUT /v1/jobs to the running process, and to `running` in the API.
-pub async fn latency() {
-    let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARM);
+pub async fn raw_exec_latency() {
+    let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARMUP_JOBS);
     let (process, api) = measure_driver("raw_exec").await;
     print_latency("PUT /v1/jobs to the task's process running", &process, 15.0, &load);
     print_latency("PUT /v1/jobs to the API reporting running", &api, 40.0, &load);
 }
 
 /// The same for the exec driver.
-pub async fn isolated() {
-    let load = format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARM);
+pub async fn exec_latency() {
+    let load =
+        format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARMUP_JOBS);
     let (process, _) = measure_driver("exec").await;
     print_latency("PUT /v1/jobs to the process of an exec task running", &process, 60.0, &load);
 }
@@ -35,69 +36,77 @@ async fn measure_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
     let volume =
         format!("client {{\n  host_volume \"pipes\" {{\n    path = \"{}\"\n  }}\n}}\n", directory.path().display());
     let agent = Agent::start(&["-dev"], &volume).await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let pipe_path = directory.path().join("started");
     let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&pipe_path).status();
     assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
-    let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&pipe_path).expect("the pipe opens");
+    let mut start_pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&pipe_path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let (mut process, mut api) = (Vec::new(), Vec::new());
     for number in 0..JOBS {
         let name = format!("quick-{number}");
-        let seen = if driver == "exec" { "/pipes/started".into() } else { pipe_path.display().to_string() };
-        let mut job = job(&name, "service", 1, &format!("echo > {seen}; exec sleep 1000"));
+        let path_in_task = if driver == "exec" { "/pipes/started".into() } else { pipe_path.display().to_string() };
+        let mut job = shell_job(&name, "service", 1, &format!("echo > {path_in_task}; exec sleep 1000"));
         let group = &mut job["Job"]["TaskGroups"][0];
         group["Tasks"][0]["Driver"] = driver.into();
         if driver == "exec" {
             group["Volumes"] = json!({"p": {"Name": "p", "Type": "host", "Source": "pipes"}});
             group["Tasks"][0]["VolumeMounts"] = json!([{"Volume": "p", "Destination": "/pipes"}]);
         }
-        let body = request("PUT", "/v1/jobs", job.to_string().as_bytes());
+        let body = encode_request("PUT", "/v1/jobs", job.to_string().as_bytes());
         let start = Instant::now();
         let reply = connection.send(&body).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
-        let mut port = Connection::open(agent.port).await.expect("a connection");
-        let runs = async {
-            let _byte = started.read_u8().await.expect("the task writes");
+        let mut watch_connection = Connection::open(agent.port).await.expect("a connection");
+        let process_latency = async {
+            let _byte = start_pipe.read_u8().await.expect("the task writes");
             start.elapsed().as_secs_f64() * 1000.0
         };
-        let output = async {
+        let api_latency = async {
             let path = format!("/v1/job/{name}/allocations");
-            wait(&mut port, &path, |value| value[0]["ClientStatus"] == "running").await;
+            watch_until(&mut watch_connection, &path, |value| value[0]["ClientStatus"] == "running").await;
             start.elapsed().as_secs_f64() * 1000.0
         };
-        let (runs, output) = tokio::join!(runs, output);
-        if number >= WARM {
-            process.push(runs);
-            api.push(output);
+        let (process_latency, api_latency) = tokio::join!(process_latency, api_latency);
+        if number >= WARMUP_JOBS {
+            process.push(process_latency);
+            api.push(api_latency);
         }
-        let purge = request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
+        let purge = encode_request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
         connection.send(&purge).await.expect("a response");
     }
     (process, api)
 }
 
 /// One batch job of 200 short tasks.
-pub async fn batch() {
+pub async fn batch_duration() {
     let agent = Agent::dev().await;
     let mut samples = Vec::new();
     for number in 0..5 {
         let name = format!("many-{number}");
-        let mut job = job(&name, "batch", 200, "");
+        let mut job = shell_job(&name, "batch", 200, "");
         job["Job"]["TaskGroups"][0]["Tasks"][0]["Config"] = json!({"command": "/bin/true"});
         let mut connection = Connection::open(agent.port).await.expect("a connection");
         let start = Instant::now();
-        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
+        let reply =
+            connection.send(&encode_request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         let path = format!("/v1/job/{name}/summary");
-        wait(&mut connection, &path, |value| value["Summary"]["g"]["Complete"] == 200).await;
+        watch_until(&mut connection, &path, |value| value["Summary"]["g"]["Complete"] == 200).await;
         samples.push(start.elapsed().as_secs_f64());
     }
-    row("one batch job, count 200, /bin/true: all complete", "s", Better::Lower, &samples, 1.0, "median of 5 jobs");
+    print_row(
+        "one batch job, count 200, /bin/true: all complete",
+        "s",
+        Better::Lower,
+        &samples,
+        1.0,
+        "median of 5 jobs",
+    );
 }
 
 /// Repeats a blocking query until `accepts` returns true for the response.
-async fn wait(connection: &mut Connection, path: &str, accepts: impl Fn(&Value) -> bool) {
+async fn watch_until(connection: &mut Connection, path: &str, accepts: impl Fn(&Value) -> bool) {
     let mut index = 0;
     for _ in 0..10_000 {
         let reply = connection.get(&format!("{path}?index={index}&wait=10s")).await;
@@ -109,7 +118,7 @@ async fn wait(connection: &mut Connection, path: &str, accepts: impl Fn(&Value) 
     panic!("{path}: the expected state was not reached");
 }
 
-pub fn job(name: &str, kind: &str, count: usize, script: &str) -> Value {
+pub fn shell_job(name: &str, kind: &str, count: usize, script: &str) -> Value {
     json!({"Job": {"ID": name, "Name": name, "Type": kind, "Datacenters": ["*"], "TaskGroups": [{
         "Name": "g", "Count": count, "EphemeralDisk": {"SizeMB": 10}, "Tasks": [{
             "Name": "t", "Driver": "raw_exec", "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 5}, "Config": {"command": "/bin/sh", "args": ["-c", script]},

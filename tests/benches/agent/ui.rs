@@ -6,18 +6,18 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use nomadd_tests::Agent;
-use nomadd_tests::load::http::{Connection, request};
-use nomadd_tests::load::simulated::Simulated;
+use nomadd_tests::load::http::{Connection, encode_request};
+use nomadd_tests::load::simulated::SimulatedNodes;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::rows::{Better, percentile, row};
+use super::report::{Better, percentile, print_row};
 
 const NODES: usize = 5000;
-const FEW: usize = 10;
+const SMALL_JOB_COUNT: usize = 10;
 const JOBS: usize = 10_000;
 const CONNECTIONS: usize = 16;
-const SETUP_LIMIT: Duration = Duration::from_secs(120);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs one measurement of `daemon/ui/e2e/bench.mjs` and returns its samples by name.
 async fn measure(agent: &Agent, name: &str) -> BTreeMap<String, Vec<f64>> {
@@ -29,7 +29,7 @@ async fn measure(agent: &Agent, name: &str) -> BTreeMap<String, Vec<f64>> {
 }
 
 /// Registers jobs of one allocation each.
-async fn register(port: u16, numbers: impl Iterator<Item = usize>) {
+async fn register_jobs(port: u16, numbers: impl Iterator<Item = usize>) {
     let mut connection = Connection::open(port).await.expect("a connection");
     for number in numbers {
         let task = json!({
@@ -38,7 +38,7 @@ async fn register(port: u16, numbers: impl Iterator<Item = usize>) {
         });
         let group = json!({ "Name": "main", "Count": 1, "Tasks": [task] });
         let body = json!({ "Job": { "ID": format!("job-{number:05}"), "TaskGroups": [group] } }).to_string();
-        let reply = connection.send(&request("PUT", "/v1/jobs", body.as_bytes())).await.expect("a response");
+        let reply = connection.send(&encode_request("PUT", "/v1/jobs", body.as_bytes())).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
     }
 }
@@ -47,27 +47,38 @@ async fn register(port: u16, numbers: impl Iterator<Item = usize>) {
 pub async fn job_list() {
     // A development agent logs every request.
     let agent = Agent::start(&["-dev", "-log-level=warn"], "").await;
-    agent.node_ready().await;
-    register(agent.port, 0..FEW).await;
+    agent.wait_until_node_ready().await;
+    register_jobs(agent.port, 0..SMALL_JOB_COUNT).await;
     let small = measure(&agent, "load").await;
-    row("UI: first load, compressed", "KB", Better::Lower, &small["kilobytes"], 150.0, "the job list");
-    row("UI: cold load to job list, 10 jobs", "s", Better::Lower, &small["seconds"], 0.5, "Chromium, empty cache");
+    print_row("UI: first load, compressed", "KB", Better::Lower, &small["kilobytes"], 150.0, "the job list");
+    print_row(
+        "UI: cold load to job list, 10 jobs",
+        "s",
+        Better::Lower,
+        &small["seconds"],
+        0.5,
+        "Chromium, empty cache",
+    );
 
     // The remaining jobs run on simulated nodes only, so that no processes compete with the browser.
     agent.ctl_with_retry(&["node", "eligibility", "-disable", "-self"]).await;
-    let nodes = Simulated::start(NODES, &[agent.rpc_address()]);
-    assert!(nodes.until_count("subscribed", NODES as u64, SETUP_LIMIT).await, "{}", nodes.counts());
-    let writers =
-        (0..CONNECTIONS).map(|lane| tokio::spawn(register(agent.port, (FEW + lane..JOBS).step_by(CONNECTIONS))));
+    let nodes = SimulatedNodes::start(NODES, &[agent.rpc_address()]);
+    assert!(nodes.wait_for_count("subscribed", NODES as u64, SETUP_TIMEOUT).await, "{}", nodes.counts());
+    let writers = (0..CONNECTIONS)
+        .map(|offset| tokio::spawn(register_jobs(agent.port, (SMALL_JOB_COUNT + offset..JOBS).step_by(CONNECTIONS))));
     for writer in writers.collect::<Vec<_>>() {
         writer.await.expect("the jobs are registered");
     }
-    assert!(nodes.until_count("running", (JOBS - FEW) as u64, SETUP_LIMIT).await, "{}", nodes.counts());
+    assert!(
+        nodes.wait_for_count("running", (JOBS - SMALL_JOB_COUNT) as u64, SETUP_TIMEOUT).await,
+        "{}",
+        nodes.counts()
+    );
     let load = "10,000 jobs, 5,000 simulated nodes";
     let large = measure(&agent, "load").await;
-    row("UI: cold load to job list, 10,000 jobs", "s", Better::Lower, &large["seconds"], 1.5, load);
+    print_row("UI: cold load to job list, 10,000 jobs", "s", Better::Lower, &large["seconds"], 1.5, load);
     let change = measure(&agent, "change").await;
-    row("UI: PUT job to its row on screen", "ms", Better::Lower, &change["milliseconds"], 250.0, load);
+    print_row("UI: PUT job to its row on screen", "ms", Better::Lower, &change["milliseconds"], 250.0, load);
 }
 
 /// A log of 10,000 lines a second, followed for a minute.
@@ -75,6 +86,6 @@ pub async fn fast_log() {
     let samples = measure(&Agent::dev().await, "log").await;
     let load = "10,000 lines/s for 60 s";
     let peak = percentile(&samples["megabytes"], 1.0);
-    row("UI: following a log, peak private memory of the tab", "MB", Better::Lower, &[peak], 200.0, load);
-    row("UI: following a log, longest frame of a second", "ms", Better::Lower, &samples["pauses"], 100.0, load);
+    print_row("UI: following a log, peak private memory of the tab", "MB", Better::Lower, &[peak], 200.0, load);
+    print_row("UI: following a log, longest frame of a second", "ms", Better::Lower, &samples["pauses"], 100.0, load);
 }

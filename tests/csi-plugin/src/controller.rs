@@ -4,14 +4,17 @@ use nomadd_volume::csi::wire::{self, Empty, Map, Topology, access_mode};
 use nomadd_volume::mount::remove_tree;
 use tonic::Status;
 
-use crate::store::{DEFAULT_CAPACITY, Snapshot, Store, Volume, copy_tree, require};
+use crate::store::{DEFAULT_CAPACITY, Snapshot, Store, Volume, copy_tree, require_fields};
 
-type Answer<T> = Result<T, Status>;
+type RpcResult<T> = Result<T, Status>;
 
-pub fn create(store: &mut Store<'_>, request: wire::CreateVolumeRequest) -> Answer<wire::CreateVolumeResponse> {
-    require(&[("name", request.name.is_empty()), ("volume_capabilities", request.volume_capabilities.is_empty())])?;
+pub fn create(store: &mut Store<'_>, request: wire::CreateVolumeRequest) -> RpcResult<wire::CreateVolumeResponse> {
+    require_fields(&[
+        ("name", request.name.is_empty()),
+        ("volume_capabilities", request.volume_capabilities.is_empty()),
+    ])?;
     store.options.authenticate(&request.secrets)?;
-    if let Some(reason) = unsupported(&request.volume_capabilities) {
+    if let Some(reason) = unsupported_reason(&request.volume_capabilities) {
         return Err(Status::invalid_argument(reason));
     }
     let id = format!("vol-{}", request.name);
@@ -33,17 +36,19 @@ pub fn create(store: &mut Store<'_>, request: wire::CreateVolumeRequest) -> Answ
             copy_tree(&store.volume_path(&volume.id), &store.volume_path(&id))?;
         }
         let capacity = if range.required_bytes > 0 { range.required_bytes } else { DEFAULT_CAPACITY.min(limit) };
-        let wanted = request.accessibility_requirements.unwrap_or_default();
-        let places = wanted.preferred.into_iter().chain(wanted.requisite).chain(store.options.topology());
-        let topology = places.take(1).map(|place| place.segments).collect();
+        let requirements = request.accessibility_requirements.unwrap_or_default();
+        let candidates =
+            requirements.preferred.into_iter().chain(requirements.requisite).chain(store.options.topology());
+        let topology = candidates.take(1).map(|candidate| candidate.segments).collect();
         store.add_volume(&id, Volume { capacity, topology, ..Volume::default() })?;
     }
-    let volume = wire::Volume { content_source: request.volume_content_source, ..describe(&id, store.volume(&id)?) };
+    let volume =
+        wire::Volume { content_source: request.volume_content_source, ..describe_volume(&id, store.volume(&id)?) };
     Ok(wire::CreateVolumeResponse { volume: Some(volume) })
 }
 
-pub fn delete(store: &mut Store<'_>, request: wire::DeleteRequest) -> Answer<Empty> {
-    require(&[("volume_id", request.id.is_empty())])?;
+pub fn delete(store: &mut Store<'_>, request: wire::DeleteRequest) -> RpcResult<Empty> {
+    require_fields(&[("volume_id", request.id.is_empty())])?;
     store.options.authenticate(&request.secrets)?;
     if store.state.volumes.remove(&request.id).is_some_and(|volume| !volume.attachments.is_empty()) {
         return Err(Status::failed_precondition(format!("{} is attached to a node", request.id)));
@@ -55,9 +60,9 @@ pub fn delete(store: &mut Store<'_>, request: wire::DeleteRequest) -> Answer<Emp
 pub fn publish(
     store: &mut Store<'_>,
     request: wire::ControllerPublishRequest,
-) -> Answer<wire::ControllerPublishResponse> {
+) -> RpcResult<wire::ControllerPublishResponse> {
     let wire::ControllerPublishRequest { volume_id, node_id, volume_capability, readonly, secrets, .. } = request;
-    require(&[
+    require_fields(&[
         ("volume_id", volume_id.is_empty()),
         ("node_id", node_id.is_empty()),
         ("volume_capability", volume_capability.is_none()),
@@ -67,7 +72,7 @@ pub fn publish(
         return Err(Status::not_found(format!("there is no node {node_id}")));
     }
     let volume = store.volume(&volume_id)?;
-    let mode = volume_capability.and_then(|it| it.access_mode).unwrap_or_default().value;
+    let mode = volume_capability.and_then(|capability| capability.access_mode).unwrap_or_default().value;
     let is_multi_node = (access_mode::MULTI_NODE_READER_ONLY..=access_mode::MULTI_NODE_MULTI_WRITER).contains(&mode);
     if !is_multi_node && let Some(other) = volume.attachments.keys().find(|other| **other != node_id) {
         return Err(Status::failed_precondition(format!("{volume_id} is attached to the node {other}")));
@@ -76,8 +81,8 @@ pub fn publish(
     Ok(wire::ControllerPublishResponse { publish_context: Map::from([("attached-to".to_owned(), node_id)]) })
 }
 
-pub fn unpublish(store: &mut Store<'_>, request: wire::ControllerUnpublishRequest) -> Answer<Empty> {
-    require(&[("volume_id", request.volume_id.is_empty())])?;
+pub fn unpublish(store: &mut Store<'_>, request: wire::ControllerUnpublishRequest) -> RpcResult<Empty> {
+    require_fields(&[("volume_id", request.volume_id.is_empty())])?;
     store.options.authenticate(&request.secrets)?;
     if let Some(volume) = store.state.volumes.get_mut(&request.volume_id) {
         volume.attachments.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
@@ -85,12 +90,12 @@ pub fn unpublish(store: &mut Store<'_>, request: wire::ControllerUnpublishReques
     Ok(Empty {})
 }
 
-pub fn validate(store: &mut Store<'_>, request: wire::ValidateRequest) -> Answer<wire::ValidateResponse> {
+pub fn validate(store: &mut Store<'_>, request: wire::ValidateRequest) -> RpcResult<wire::ValidateResponse> {
     let wire::ValidateRequest { volume_id, volume_context, volume_capabilities, parameters, secrets } = request;
-    require(&[("volume_id", volume_id.is_empty()), ("volume_capabilities", volume_capabilities.is_empty())])?;
+    require_fields(&[("volume_id", volume_id.is_empty()), ("volume_capabilities", volume_capabilities.is_empty())])?;
     store.options.authenticate(&secrets)?;
     store.volume(&volume_id)?;
-    Ok(match unsupported(&volume_capabilities) {
+    Ok(match unsupported_reason(&volume_capabilities) {
         Some(reason) => wire::ValidateResponse { confirmed: None, message: reason.to_owned() },
         None => wire::ValidateResponse {
             confirmed: Some(wire::Confirmed { volume_context, volume_capabilities, parameters }),
@@ -99,26 +104,29 @@ pub fn validate(store: &mut Store<'_>, request: wire::ValidateRequest) -> Answer
     })
 }
 
-pub fn list(store: &mut Store<'_>, request: wire::ListVolumesRequest) -> Answer<wire::ListVolumesResponse> {
+pub fn list(store: &mut Store<'_>, request: wire::ListVolumesRequest) -> RpcResult<wire::ListVolumesResponse> {
     let entries = store.state.volumes.iter().map(|(id, volume)| wire::VolumeEntry {
-        volume: Some(describe(id, volume)),
+        volume: Some(describe_volume(id, volume)),
         status: Some(wire::VolumeStatus { published_node_ids: volume.attachments.keys().cloned().collect() }),
     });
-    let (entries, next_token) = page(entries.collect(), &request.starting_token, request.max_entries)?;
+    let (entries, next_token) = paginate(entries.collect(), &request.starting_token, request.max_entries)?;
     Ok(wire::ListVolumesResponse { entries, next_token })
 }
 
-pub fn expand(store: &mut Store<'_>, request: wire::ControllerExpandRequest) -> Answer<wire::ExpandResponse> {
-    require(&[("volume_id", request.volume_id.is_empty()), ("capacity_range", request.capacity_range.is_none())])?;
+pub fn expand(store: &mut Store<'_>, request: wire::ControllerExpandRequest) -> RpcResult<wire::ExpandResponse> {
+    require_fields(&[
+        ("volume_id", request.volume_id.is_empty()),
+        ("capacity_range", request.capacity_range.is_none()),
+    ])?;
     store.options.authenticate(&request.secrets)?;
     let volume = store.volume(&request.volume_id)?;
     volume.capacity = volume.capacity.max(request.capacity_range.unwrap_or_default().required_bytes);
     Ok(wire::ExpandResponse { capacity_bytes: volume.capacity, node_expansion_required: true })
 }
 
-pub fn create_snapshot(store: &mut Store<'_>, request: wire::CreateSnapshotRequest) -> Answer<wire::SnapshotEntry> {
+pub fn create_snapshot(store: &mut Store<'_>, request: wire::CreateSnapshotRequest) -> RpcResult<wire::SnapshotEntry> {
     let source = request.source_volume_id;
-    require(&[("source_volume_id", source.is_empty()), ("name", request.name.is_empty())])?;
+    require_fields(&[("source_volume_id", source.is_empty()), ("name", request.name.is_empty())])?;
     store.options.authenticate(&request.secrets)?;
     let id = format!("snap-{}", request.name);
     match store.state.snapshots.get(&id) {
@@ -135,8 +143,8 @@ pub fn create_snapshot(store: &mut Store<'_>, request: wire::CreateSnapshotReque
     Ok(entry)
 }
 
-pub fn delete_snapshot(store: &mut Store<'_>, request: wire::DeleteRequest) -> Answer<Empty> {
-    require(&[("snapshot_id", request.id.is_empty())])?;
+pub fn delete_snapshot(store: &mut Store<'_>, request: wire::DeleteRequest) -> RpcResult<Empty> {
+    require_fields(&[("snapshot_id", request.id.is_empty())])?;
     store.options.authenticate(&request.secrets)?;
     store.state.snapshots.remove(&request.id);
     remove_tree(&store.snapshot_path(&request.id))?;
@@ -146,22 +154,27 @@ pub fn delete_snapshot(store: &mut Store<'_>, request: wire::DeleteRequest) -> A
 pub fn list_snapshots(
     store: &mut Store<'_>,
     request: wire::ListSnapshotsRequest,
-) -> Answer<wire::ListSnapshotsResponse> {
+) -> RpcResult<wire::ListSnapshotsResponse> {
     store.options.authenticate(&request.secrets)?;
-    let matches = |wanted: &str, value: &str| wanted.is_empty() || wanted == value;
+    let matches = |filter: &str, value: &str| filter.is_empty() || filter == value;
     let entries = (store.state.snapshots.iter())
-        .filter(|(id, it)| matches(&request.snapshot_id, id) && matches(&request.source_volume_id, &it.source))
+        .filter(|(id, candidate)| {
+            matches(&request.snapshot_id, id) && matches(&request.source_volume_id, &candidate.source)
+        })
         .map(|(id, snapshot)| describe_snapshot(id, snapshot));
-    let (entries, next_token) = page(entries.collect(), &request.starting_token, request.max_entries)?;
+    let (entries, next_token) = paginate(entries.collect(), &request.starting_token, request.max_entries)?;
     Ok(wire::ListSnapshotsResponse { entries, next_token })
 }
 
-fn unsupported(capabilities: &[wire::VolumeCapability]) -> Option<&'static str> {
-    capabilities.iter().any(|it| it.mount.is_none()).then_some("only file systems are supported, not block devices")
+fn unsupported_reason(capabilities: &[wire::VolumeCapability]) -> Option<&'static str> {
+    capabilities
+        .iter()
+        .any(|capability| capability.mount.is_none())
+        .then_some("only file systems are supported, not block devices")
 }
 
-fn describe(id: &str, volume: &Volume) -> wire::Volume {
-    let accessible_topology = volume.topology.iter().map(|it| Topology { segments: it.clone() }).collect();
+fn describe_volume(id: &str, volume: &Volume) -> wire::Volume {
+    let accessible_topology = volume.topology.iter().map(|segments| Topology { segments: segments.clone() }).collect();
     wire::Volume { capacity_bytes: volume.capacity, volume_id: id.to_owned(), accessible_topology, ..<_>::default() }
 }
 
@@ -177,11 +190,11 @@ fn describe_snapshot(id: &str, snapshot: &Snapshot) -> wire::SnapshotEntry {
 }
 
 /// One page of a list, and the token of the next, which is an offset.
-fn page<T>(mut all: Vec<T>, token: &str, max_entries: i32) -> Answer<(Vec<T>, String)> {
-    let start = if token.is_empty() { Some(0) } else { token.parse().ok().filter(|start| *start <= all.len()) };
+fn paginate<T>(mut entries: Vec<T>, token: &str, max_entries: i32) -> RpcResult<(Vec<T>, String)> {
+    let start = if token.is_empty() { Some(0) } else { token.parse().ok().filter(|start| *start <= entries.len()) };
     let start = start.ok_or_else(|| Status::aborted("the starting token is not valid"))?;
-    let size = usize::try_from(max_entries).ok().filter(|size| *size > 0).unwrap_or(all.len());
-    let end = all.len().min(start + size);
-    let next = if end < all.len() { end.to_string() } else { String::new() };
-    Ok((all.drain(start..end).collect(), next))
+    let size = usize::try_from(max_entries).ok().filter(|size| *size > 0).unwrap_or(entries.len());
+    let end = entries.len().min(start + size);
+    let next = if end < entries.len() { end.to_string() } else { String::new() };
+    Ok((entries.drain(start..end).collect(), next))
 }

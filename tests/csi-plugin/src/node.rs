@@ -8,11 +8,11 @@ use nomadd_volume::csi::wire::{self, Empty};
 use nomadd_volume::mount;
 use tonic::Status;
 
-use crate::store::{Store, require};
+use crate::store::{Store, require_fields};
 
 pub fn stage(store: &mut Store<'_>, request: wire::NodeStageRequest) -> Result<Empty, Status> {
     let (id, staging) = (&request.volume_id, Path::new(&request.staging_target_path));
-    require(&[
+    require_fields(&[
         ("volume_id", id.is_empty()),
         ("staging_target_path", request.staging_target_path.is_empty()),
         ("volume_capability", request.volume_capability.is_none()),
@@ -30,13 +30,13 @@ pub fn stage(store: &mut Store<'_>, request: wire::NodeStageRequest) -> Result<E
 }
 
 pub fn unstage(_: &mut Store<'_>, request: wire::NodeUnmountRequest) -> Result<Empty, Status> {
-    require(&[("volume_id", request.volume_id.is_empty()), ("staging_target_path", request.path.is_empty())])?;
+    require_fields(&[("volume_id", request.volume_id.is_empty()), ("staging_target_path", request.path.is_empty())])?;
     unmount(Path::new(&request.path))
 }
 
 pub fn publish(store: &mut Store<'_>, request: wire::NodePublishRequest) -> Result<Empty, Status> {
     let (staging, target) = (Path::new(&request.staging_target_path), Path::new(&request.target_path));
-    require(&[
+    require_fields(&[
         ("volume_id", request.volume_id.is_empty()),
         ("target_path", request.target_path.is_empty()),
         ("volume_capability", request.volume_capability.is_none()),
@@ -59,7 +59,7 @@ pub fn publish(store: &mut Store<'_>, request: wire::NodePublishRequest) -> Resu
 }
 
 pub fn unpublish(_: &mut Store<'_>, request: wire::NodeUnmountRequest) -> Result<Empty, Status> {
-    require(&[("volume_id", request.volume_id.is_empty()), ("target_path", request.path.is_empty())])?;
+    require_fields(&[("volume_id", request.volume_id.is_empty()), ("target_path", request.path.is_empty())])?;
     unmount(Path::new(&request.path))?;
     match fs::remove_dir(&request.path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
@@ -68,7 +68,7 @@ pub fn unpublish(_: &mut Store<'_>, request: wire::NodeUnmountRequest) -> Result
 }
 
 pub fn expand(store: &mut Store<'_>, request: wire::NodeExpandRequest) -> Result<wire::ExpandResponse, Status> {
-    require(&[("volume_id", request.volume_id.is_empty()), ("volume_path", request.volume_path.is_empty())])?;
+    require_fields(&[("volume_id", request.volume_id.is_empty()), ("volume_path", request.volume_path.is_empty())])?;
     let capacity_bytes = store.volume(&request.volume_id)?.capacity;
     if !mount::is_mount_point(Path::new(&request.volume_path))? {
         return Err(Status::not_found(format!("nothing is published at {}", request.volume_path)));

@@ -43,8 +43,8 @@ impl Options {
                 "--endpoint" => endpoint = Some(value()?),
                 "--node-id" => node_id = value()?,
                 "--mode" => mode = u32::from_str_radix(&value()?, 8).context("--mode is an octal number")?,
-                "--topology" => topology.extend([pair(&value()?)?]),
-                "--secret" => secrets.extend([pair(&value()?)?]),
+                "--topology" => topology.extend([parse_key_value(&value()?)?]),
+                "--secret" => secrets.extend([parse_key_value(&value()?)?]),
                 "--create-unknown" => create_unknown = true,
                 "--no-attach" => attach = false,
                 _ => bail!("unknown argument {flag:?}; {USAGE}"),
@@ -60,15 +60,15 @@ impl Options {
         (!self.topology.is_empty()).then(|| Topology { segments: self.topology.clone() })
     }
 
-    pub(crate) fn authenticate(&self, given: &Map) -> Result<(), Status> {
-        match self.secrets.iter().find(|(key, value)| given.get(*key) != Some(value)) {
+    pub(crate) fn authenticate(&self, provided: &Map) -> Result<(), Status> {
+        match self.secrets.iter().find(|(key, value)| provided.get(*key) != Some(value)) {
             Some((key, _)) => Err(Status::unauthenticated(format!("the secret {key} is missing or wrong"))),
             None => Ok(()),
         }
     }
 }
 
-fn pair(text: &str) -> anyhow::Result<(String, String)> {
+fn parse_key_value(text: &str) -> anyhow::Result<(String, String)> {
     let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }

@@ -32,7 +32,7 @@ pub async fn serve(mut options: Options) -> anyhow::Result<()> {
     let (directory, name) = options.socket.parent().zip(options.socket.file_name()).context("no socket path")?;
     let directory = fs::File::open(directory).with_context(|| format!("cannot open {}", directory.display()))?;
     let socket = format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), name.display());
-    let _absent = fs::remove_file(&socket);
+    let _ignored = fs::remove_file(&socket);
     let listener = tokio::net::UnixListener::bind(&socket).context("cannot listen")?;
     let options = Arc::new(options);
     loop {
@@ -40,23 +40,23 @@ pub async fn serve(mut options: Options) -> anyhow::Result<()> {
         let options = Arc::clone(&options);
         let service = hyper::service::service_fn(move |request| {
             let options = Arc::clone(&options);
-            async move { Ok::<_, Infallible>(answer(&options, request).await) }
+            async move { Ok::<_, Infallible>(handle_request(&options, request).await) }
         });
         let server = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
         tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
     }
 }
 
-async fn answer(options: &Options, request: http::Request<Incoming>) -> http::Response<Body> {
+async fn handle_request(options: &Options, request: http::Request<Incoming>) -> http::Response<Body> {
     let call = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
     if call != "Probe" && !call.contains("Get") {
         let log = fs::OpenOptions::new().create(true).append(true).open(options.root.join("calls.log"));
         let _best_effort = log.and_then(|mut log| log.write_all(format!("{} {call}\n", options.node_id).as_bytes()));
     }
-    let file = options.root.join("faults").join(&call);
-    let fault = || fs::read_to_string(&file).unwrap_or_default().trim().to_owned();
+    let fault_file = options.root.join("faults").join(&call);
+    let fault = || fs::read_to_string(&fault_file).unwrap_or_default().trim().to_owned();
     let crash = || -> ! {
-        let _once = fs::remove_file(&file);
+        let _ignored = fs::remove_file(&fault_file);
         std::process::exit(70)
     };
     while fault() == "hang" {
@@ -128,9 +128,9 @@ impl<Q, A> tonic::server::UnaryService<Q> for Transaction<'_, Q, A> {
 
     fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
         ready(Store::open(self.0).map_err(Status::from).and_then(|mut store| {
-            let answer = self.1(&mut store, request.into_inner())?;
+            let response = self.1(&mut store, request.into_inner())?;
             store.save()?;
-            Ok(tonic::Response::new(answer))
+            Ok(tonic::Response::new(response))
         }))
     }
 }
@@ -150,9 +150,9 @@ fn plugin_capabilities(store: &mut Store<'_>, _: Empty) -> Result<wire::PluginCa
 
 fn controller_capabilities(store: &mut Store<'_>, _: Empty) -> Result<wire::ServiceCapabilities, Status> {
     use controller_rpc::*;
-    let always =
+    let base =
         [CREATE_DELETE_VOLUME, LIST_VOLUMES, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME];
-    Ok(capabilities(always.into_iter().chain(store.options.attach.then_some(PUBLISH_UNPUBLISH_VOLUME))))
+    Ok(capabilities(base.into_iter().chain(store.options.attach.then_some(PUBLISH_UNPUBLISH_VOLUME))))
 }
 
 fn node_info(store: &mut Store<'_>, _: Empty) -> Result<wire::NodeInfo, Status> {

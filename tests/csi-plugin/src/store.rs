@@ -55,9 +55,9 @@ impl<'a> Store<'a> {
     }
 
     pub fn save(self) -> io::Result<()> {
-        let new = self.options.root.join("state.new");
-        fs::write(&new, serde_json::to_vec_pretty(&self.state)?)?;
-        fs::rename(new, self.options.root.join("state.json"))
+        let temp_path = self.options.root.join("state.new");
+        fs::write(&temp_path, serde_json::to_vec_pretty(&self.state)?)?;
+        fs::rename(temp_path, self.options.root.join("state.json"))
     }
 
     pub fn volume_path(&self, id: &str) -> PathBuf {
@@ -84,7 +84,7 @@ impl<'a> Store<'a> {
 }
 
 /// Rejects a request in which one of the named fields is missing.
-pub fn require(fields: &[(&str, bool)]) -> Result<(), Status> {
+pub fn require_fields(fields: &[(&str, bool)]) -> Result<(), Status> {
     match fields.iter().find(|(_, is_missing)| *is_missing) {
         Some((name, _)) => Err(Status::invalid_argument(format!("{name} is required"))),
         None => Ok(()),

@@ -10,24 +10,24 @@ use std::time::{Duration, Instant};
 
 use nomadd_model::{AllocationId, CSIInfo, CSISnapshot, CSIVolume, CSIVolumeCapability, Redacted, VolumeUsage};
 use nomadd_runtime::Tasks;
-use nomadd_volume::csi::{CsiClient, Grant, Plugin, PluginKind, Publisher, Registry, controller, fingerprint};
+use nomadd_volume::csi::{CsiClient, GrantedClaim, Plugin, PluginKind, Publisher, Registry, controller, fingerprint};
 use nomadd_volume::mount;
 
-const A: AllocationId = AllocationId::from_random([1; 16]);
-const B: AllocationId = AllocationId::from_random([2; 16]);
+const ALLOC_A: AllocationId = AllocationId::from_random([1; 16]);
+const ALLOC_B: AllocationId = AllocationId::from_random([2; 16]);
 
 /// A node with the plugin. The test's thread and its child processes run in a private mount namespace.
-struct Node {
+struct TestNode {
     root: tempfile::TempDir,
     plugins: Arc<Registry>,
     process: Option<Child>,
 }
 
-impl Node {
+impl TestNode {
     fn new() -> Option<Self> {
         use nix::mount::MsFlags;
         if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS) {
-            nomadd_kept::skip(&format!("no mount namespace can be created: {error}"));
+            nomadd_testkit::skip(&format!("no mount namespace can be created: {error}"));
             return None;
         }
         let none = None::<&str>;
@@ -74,17 +74,17 @@ impl Node {
         CSIVolume { external_id: controller::create(&self.plugins, &volume).await.unwrap().external_id, ..volume }
     }
 
-    async fn grant(&self, allocation: AllocationId, volume: &CSIVolume) -> Grant {
+    async fn claim(&self, allocation: AllocationId, volume: &CSIVolume) -> GrantedClaim {
         let publish_context = controller::attach(&self.plugins, volume, "node".into(), &usage()).await.unwrap().context;
-        Grant { allocation, label: "data".into(), volume: volume.clone(), usage: usage(), publish_context }
+        GrantedClaim { allocation, label: "data".into(), volume: volume.clone(), usage: usage(), publish_context }
     }
 
-    fn inject(&self, call: &str, fault: &str) {
+    fn inject_fault(&self, call: &str, fault: &str) {
         fs::create_dir_all(self.path("provider/faults")).unwrap();
         fs::write(self.path("provider/faults").join(call), fault).unwrap();
     }
 
-    fn calls(&self, call: &str) -> usize {
+    fn call_count(&self, call: &str) -> usize {
         fs::read_to_string(self.path("provider/calls.log")).unwrap().matches(call).count()
     }
 
@@ -93,7 +93,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for TestNode {
     fn drop(&mut self) {
         self.stop();
         self.mounts().iter().rev().for_each(|path| drop(mount::unmount(path)));
@@ -125,88 +125,88 @@ fn volume(id: &str) -> CSIVolume {
 }
 
 #[tokio::test]
-async fn a_volume_is_unstaged_after_its_last_user_also_across_an_agent_restart() {
-    let Some(mut node) = Node::new() else { return };
+async fn volume_is_unstaged_after_its_last_user_even_across_an_agent_restart() {
+    let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
     let (volume, publisher) = (node.create(volume("a/b")).await, node.publisher().await);
-    let first = publisher.publish(node.grant(A, &volume).await).await.unwrap();
-    let second = publisher.publish(node.grant(B, &volume).await).await.unwrap();
+    let first = publisher.publish(node.claim(ALLOC_A, &volume).await).await.unwrap();
+    let second = publisher.publish(node.claim(ALLOC_B, &volume).await).await.unwrap();
     fs::write(first.join("file"), "kept").unwrap();
     for record in fs::read_dir(node.path("csi/published")).unwrap() {
         assert!(!fs::read_to_string(record.unwrap().path()).unwrap().contains("hunter2"));
     }
 
     let publisher = node.publisher().await;
-    assert_eq!(publisher.restore(A, "data").await.unwrap(), Some(first));
-    publisher.expand(A, &volume, &usage()).await.unwrap();
-    assert_eq!(node.calls("NodeExpandVolume"), 1);
-    publisher.unpublish(A).await.unwrap();
-    assert_eq!(node.calls("NodeUnstageVolume"), 0);
+    assert_eq!(publisher.restore(ALLOC_A, "data").await.unwrap(), Some(first));
+    publisher.expand(ALLOC_A, &volume, &usage()).await.unwrap();
+    assert_eq!(node.call_count("NodeExpandVolume"), 1);
+    publisher.unpublish(ALLOC_A).await.unwrap();
+    assert_eq!(node.call_count("NodeUnstageVolume"), 0);
     assert_eq!(fs::read_to_string(second.join("file")).unwrap(), "kept");
-    publisher.unpublish_volume(B, &volume).await.unwrap();
-    assert_eq!((node.calls("NodeUnstageVolume"), node.mounts()), (1, vec![]));
+    publisher.unpublish_volume(ALLOC_B, &volume).await.unwrap();
+    assert_eq!((node.call_count("NodeUnstageVolume"), node.mounts()), (1, vec![]));
     assert!(!node.publisher().await.has_volumes("p"));
 }
 
 #[tokio::test]
 async fn every_step_resumes_after_a_crash_of_the_plugin_and_the_agent() {
-    let Some(mut node) = Node::new() else { return };
+    let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
     let volume = node.create(volume("v")).await;
     let mut expected = String::new();
     for fault in ["crash", "crash-after"] {
-        let grant = node.grant(A, &volume).await;
+        let claim = node.claim(ALLOC_A, &volume).await;
         for call in ["NodeStageVolume", "NodePublishVolume"] {
-            node.inject(call, fault);
-            let error = node.publisher().await.publish(grant.clone()).await.unwrap_err();
+            node.inject_fault(call, fault);
+            let error = node.publisher().await.publish(claim.clone()).await.unwrap_err();
             assert!(error.is_transient(), "{error}");
-            assert_eq!(node.publisher().await.restore(A, "data").await.unwrap(), None);
+            assert_eq!(node.publisher().await.restore(ALLOC_A, "data").await.unwrap(), None);
             node.start_plugin().await;
         }
-        let file = node.publisher().await.publish(grant).await.unwrap().join("file");
+        let file = node.publisher().await.publish(claim).await.unwrap().join("file");
         assert_eq!((fs::read_to_string(&file).unwrap_or_default(), node.mounts().len()), (expected, 2));
         expected = fault.to_owned();
         fs::write(file, fault).unwrap();
         for call in ["NodeUnpublishVolume", "NodeUnstageVolume"] {
-            node.inject(call, fault);
-            assert!(node.publisher().await.unpublish(A).await.unwrap_err().is_transient());
+            node.inject_fault(call, fault);
+            assert!(node.publisher().await.unpublish(ALLOC_A).await.unwrap_err().is_transient());
             node.start_plugin().await;
         }
-        node.publisher().await.unpublish(A).await.unwrap();
+        node.publisher().await.unpublish(ALLOC_A).await.unwrap();
         assert_eq!(node.mounts(), [] as [PathBuf; 0]);
     }
 }
 
 #[tokio::test]
 async fn an_unpublish_does_not_overtake_a_cancelled_publish() {
-    let Some(mut node) = Node::new() else { return };
+    let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
     let (volume, publisher) = (node.create(volume("v")).await, node.publisher().await);
-    node.inject("NodePublishVolume", "hang");
-    let grant = node.grant(A, &volume).await;
+    node.inject_fault("NodePublishVolume", "hang");
+    let claim = node.claim(ALLOC_A, &volume).await;
     tokio::select! {
-        result = publisher.publish(grant) => panic!("{result:?}"),
-        () = until(async || node.calls("NodePublishVolume") == 1) => {}
+        result = publisher.publish(claim) => panic!("{result:?}"),
+        () = until(async || node.call_count("NodePublishVolume") == 1) => {}
     }
-    assert!(tokio::time::timeout(Duration::from_millis(200), publisher.unpublish(A)).await.is_err());
-    assert_eq!(node.calls("NodeUnpublishVolume"), 0);
-    node.inject("NodePublishVolume", "");
-    publisher.unpublish(A).await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_millis(200), publisher.unpublish(ALLOC_A)).await.is_err());
+    assert_eq!(node.call_count("NodeUnpublishVolume"), 0);
+    node.inject_fault("NodePublishVolume", "");
+    publisher.unpublish(ALLOC_A).await.unwrap();
     assert_eq!(node.mounts(), [] as [PathBuf; 0]);
 }
 
 #[tokio::test]
-async fn a_call_that_hangs_times_out() {
-    let Some(mut node) = Node::new() else { return };
+async fn hanging_call_times_out() {
+    let Some(mut node) = TestNode::new() else { return };
     let client = node.start(node.path("csi.sock"), &[]).await.with_timeout(Duration::from_millis(100));
-    node.inject("Probe", "hang");
+    node.inject_fault("Probe", "hang");
     let error = fingerprint(&client, PluginKind::Node, None).await.unwrap_err();
     assert_eq!(error.to_string(), "Probe failed (DeadlineExceeded): the plugin did not respond within 100ms");
 }
 
 #[tokio::test]
 async fn the_controller_snapshots_clones_expands_and_deletes() {
-    let Some(mut node) = Node::new() else { return };
+    let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
     let plugins = &node.plugins;
     let denied = controller::create(plugins, &CSIVolume { secrets: <_>::default(), ..volume("v") }).await.unwrap_err();
@@ -232,18 +232,21 @@ async fn the_controller_snapshots_clones_expands_and_deletes() {
 
     let larger = CSIVolume { requested_capacity_min: 5 << 30, ..source.clone() };
     assert_eq!(controller::expand(plugins, &larger).await.unwrap().capacity, 5 << 30);
-    node.grant(A, &source).await;
+    node.claim(ALLOC_A, &source).await;
     assert!(controller::delete(plugins, &source).await.is_err(), "an attached volume cannot be deleted");
-    assert!(controller::detach(plugins, &source, String::new()).await.is_err(), "an empty node ID would detach from every node");
+    assert!(
+        controller::detach(plugins, &source, String::new()).await.is_err(),
+        "an empty node ID would detach from every node"
+    );
     controller::detach(plugins, &source, "node".into()).await.unwrap();
     controller::delete(plugins, &source).await.unwrap();
-    let left = controller::list_volumes(plugins, "p", 0, String::new()).await.unwrap().volumes;
-    assert_eq!(left.iter().map(|it| it.external_id.as_str()).collect::<Vec<_>>(), ["vol-copy"]);
+    let remaining = controller::list_volumes(plugins, "p", 0, String::new()).await.unwrap().volumes;
+    assert_eq!(remaining.iter().map(|stub| stub.external_id.as_str()).collect::<Vec<_>>(), ["vol-copy"]);
 }
 
 #[test]
-fn a_tree_with_a_mount_in_it_is_not_removed() {
-    let Some(node) = Node::new() else { return };
+fn remove_tree_rejects_a_tree_containing_a_mount() {
+    let Some(node) = TestNode::new() else { return };
     ["data", "tree/inner"].iter().for_each(|name| fs::create_dir_all(node.path(name)).unwrap());
     fs::write(node.path("data/file"), "kept").unwrap();
     mount::bind(&node.path("data"), &node.path("tree/inner")).unwrap();
@@ -254,12 +257,12 @@ fn a_tree_with_a_mount_in_it_is_not_removed() {
 #[tokio::test]
 #[ignore = "slow: needs csi-sanity"]
 async fn the_plugin_passes_csi_sanity() {
-    let mut places: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
-    places.extend(std::env::home_dir().map(|home| home.join("go/bin")));
-    let Some(sanity) = places.into_iter().map(|place| place.join("csi-sanity")).find(|path| path.is_file()) else {
-        return nomadd_kept::skip("csi-sanity is not installed");
+    let mut search_dirs: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
+    search_dirs.extend(std::env::home_dir().map(|home| home.join("go/bin")));
+    let Some(sanity) = search_dirs.into_iter().map(|dir| dir.join("csi-sanity")).find(|path| path.is_file()) else {
+        return nomadd_testkit::skip("csi-sanity is not installed");
     };
-    let Some(mut node) = Node::new() else { return };
+    let Some(mut node) = TestNode::new() else { return };
     node.start(node.path("csi.sock"), &["--topology", "zone=a"]).await;
     let flags = [("endpoint", "csi.sock"), ("mountdir", "mount"), ("stagingdir", "staging")];
     let flags = flags.map(|(flag, name)| format!("--csi.{flag}={}", node.path(name).display()));

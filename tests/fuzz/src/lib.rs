@@ -3,7 +3,7 @@
 //!
 //! `fuzz/fuzz_targets` passes them to libFuzzer; `tests/corpus.rs` runs them over `fuzz/corpus` and mutations of it.
 
-pub mod reseal;
+pub mod fix_checksums;
 mod stored;
 mod text;
 mod wire;

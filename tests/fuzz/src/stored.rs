@@ -6,43 +6,44 @@ use nomadd_executor::record::Record;
 use nomadd_model::Time;
 use nomadd_state::{Command, State, snapshot as stored};
 
-use crate::reseal;
+use crate::fix_checksums;
 
 /// A segment of the log, with the commands in it.
 pub fn log_segment(data: &[u8]) -> bool {
-    let _damaged = nomadd_raft::check_segment(data);
-    let mut sealed = data.to_vec();
-    reseal::segment(&mut sealed);
-    nomadd_raft::check_segment(&sealed).is_ok()
+    let _unrepaired = nomadd_raft::check_segment(data);
+    let mut repaired = data.to_vec();
+    fix_checksums::segment(&mut repaired);
+    nomadd_raft::check_segment(&repaired).is_ok()
 }
 
 /// A stored command must survive a round trip and apply to any state.
 pub fn command(data: &[u8]) -> bool {
     let Ok(command) = Command::decode(data) else { return false };
-    let again = command.encode().unwrap_or_else(|error| panic!("cannot encode a decoded command: {error}"));
-    let again = Command::decode(&again).unwrap_or_else(|error| panic!("cannot decode an encoded command: {error}"));
+    let round_tripped = command.encode().unwrap_or_else(|error| panic!("cannot encode a decoded command: {error}"));
+    let round_tripped =
+        Command::decode(&round_tripped).unwrap_or_else(|error| panic!("cannot decode an encoded command: {error}"));
     // Compared by their debug output, because NaN is not equal to itself.
-    assert_eq!(format!("{again:?}"), format!("{command:?}"), "a command survives a round trip");
+    assert_eq!(format!("{round_tripped:?}"), format!("{command:?}"), "a command survives a round trip");
     let mut state = State::new();
-    let _refused = state.apply(1, Time(1), command.clone());
-    let _again = state.apply(2, Time(2), command);
+    let _first_result = state.apply(1, Time(1), command.clone());
+    let _second_result = state.apply(2, Time(2), command);
     true
 }
 
 /// The state stream of a snapshot must survive a round trip.
 pub fn snapshot(data: &[u8]) -> bool {
-    let _damaged = stored::read(data);
-    let mut sealed = data.to_vec();
-    reseal::frames(&mut sealed);
-    let Ok(state) = stored::read(sealed.as_slice()) else { return false };
-    let first = written(&state);
-    let again = stored::read(first.as_slice());
-    let again = again.unwrap_or_else(|error| panic!("cannot read a written snapshot: {error}"));
-    assert_eq!(first, written(&again), "restore(snapshot(s)) = s");
+    let _unrepaired = stored::read(data);
+    let mut repaired = data.to_vec();
+    fix_checksums::frames(&mut repaired);
+    let Ok(state) = stored::read(repaired.as_slice()) else { return false };
+    let first = serialize_state(&state);
+    let round_tripped = stored::read(first.as_slice());
+    let round_tripped = round_tripped.unwrap_or_else(|error| panic!("cannot read a written snapshot: {error}"));
+    assert_eq!(first, serialize_state(&round_tripped), "restore(snapshot(s)) = s");
     true
 }
 
-fn written(state: &State) -> Vec<u8> {
+fn serialize_state(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
     stored::write(state, &mut bytes).unwrap_or_else(|error| panic!("a state cannot be written: {error}"));
     bytes
@@ -50,11 +51,11 @@ fn written(state: &State) -> Vec<u8> {
 
 /// A snapshot file, as `operator snapshot inspect` and a restore read it.
 pub fn archive(data: &[u8]) -> bool {
-    let _damaged = nomadd_raft::archive::inspect(data);
-    let mut sealed = data.to_vec();
-    reseal::archive(&mut sealed);
-    let Ok(found) = nomadd_raft::archive::inspect(sealed.as_slice()) else { return false };
-    assert!(found.size <= sealed.len() as u64, "the reported size does not exceed the input");
+    let _unrepaired = nomadd_raft::archive::inspect(data);
+    let mut repaired = data.to_vec();
+    fix_checksums::archive(&mut repaired);
+    let Ok(info) = nomadd_raft::archive::inspect(repaired.as_slice()) else { return false };
+    assert!(info.size <= repaired.len() as u64, "the reported size does not exceed the input");
     true
 }
 
@@ -67,9 +68,10 @@ pub fn executor_record(data: &[u8]) -> bool {
     }
     let mut buffer = data.to_vec();
     while let Ok(Some(_)) = Record::take_frame(&mut buffer) {}
-    let mut whole = Record::new("fuzz");
-    whole.push_bytes("data", data);
-    let back = Record::decode(&whole.encode()).unwrap_or_else(|error| panic!("a record can hold arbitrary bytes: {error}"));
-    assert_eq!(back.bytes("data"), Some(data));
+    let mut wrapper = Record::new("fuzz");
+    wrapper.push_bytes("data", data);
+    let round_tripped =
+        Record::decode(&wrapper.encode()).unwrap_or_else(|error| panic!("a record can hold arbitrary bytes: {error}"));
+    assert_eq!(round_tripped.get_bytes("data"), Some(data));
     decoded.is_ok()
 }

@@ -7,23 +7,23 @@ use serde_json::json;
 
 /// A job file in HCL2, or in JSON if it starts with a brace.
 pub fn job_file(data: &[u8]) -> bool {
-    job(data, Dialect::Auto)
+    parse_job(data, Dialect::Auto)
 }
 
 /// A job file in HCL1.
 pub fn job_hcl1(data: &[u8]) -> bool {
-    job(data, Dialect::Hcl1)
+    parse_job(data, Dialect::Hcl1)
 }
 
-fn job(data: &[u8], dialect: Dialect) -> bool {
+fn parse_job(data: &[u8], dialect: Dialect) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let options = Options { dialect, seed: 1, ..Options::default() };
     match nomadd_jobspec::parse(Source { name: "fuzz.nomad", text }, &options) {
         Ok(mut parsed) => {
             parsed.job.fill_defaults();
-            let once = json(&parsed.job);
+            let after_first_fill = to_json(&parsed.job);
             parsed.job.fill_defaults();
-            assert_eq!(once, json(&parsed.job), "filling in defaults is idempotent");
+            assert_eq!(after_first_fill, to_json(&parsed.job), "filling in defaults is idempotent");
             true
         }
         Err(errors) => {
@@ -43,14 +43,15 @@ pub fn job_json(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let Ok(mut job) = nomadd_jobspec::parse_json_job(text) else { return false };
     job.fill_defaults();
-    let written = json(&job);
-    let again = nomadd_jobspec::parse_json_job(&written);
-    let again = again.unwrap_or_else(|error| panic!("cannot parse a serialised job: {error}\n{written}"));
-    assert_eq!(written, json(&again));
+    let serialized = to_json(&job);
+    let round_tripped = nomadd_jobspec::parse_json_job(&serialized);
+    let round_tripped =
+        round_tripped.unwrap_or_else(|error| panic!("cannot parse a serialised job: {error}\n{serialized}"));
+    assert_eq!(serialized, to_json(&round_tripped));
     true
 }
 
-fn json(job: &nomadd_model::spec::Job) -> String {
+fn to_json(job: &nomadd_model::spec::Job) -> String {
     serde_json::to_string(job).unwrap_or_else(|error| panic!("cannot serialise a job: {error}"))
 }
 
@@ -61,7 +62,7 @@ fn interfaces() -> Interfaces {
         default_route,
         up: true,
         loopback,
-        inner: false,
+        is_virtual_bridge: false,
     };
     Interfaces(vec![
         interface("lo", [127, 0, 0, 1], 8, false, true),
@@ -73,20 +74,20 @@ fn interfaces() -> Interfaces {
 /// An agent's configuration file, as HCL and as JSON.
 pub fn agent_config(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
-    let mut understood = false;
+    let mut parsed = false;
     for name in ["fuzz.hcl", "fuzz.json", "fuzz"] {
         let source = nomadd_config::Source { name: name.into(), text: text.into() };
         for mode in [Mode::Configured, Mode::Development] {
             match nomadd_config::load(mode, std::slice::from_ref(&source), &[], &interfaces()) {
                 Ok(loaded) => {
                     drop(loaded.warnings.iter().map(ToString::to_string).collect::<Vec<_>>());
-                    understood = true;
+                    parsed = true;
                 }
                 Err(problems) => assert!(!problems.to_string().is_empty(), "a rejection has a reason"),
             }
         }
     }
-    understood
+    parsed
 }
 
 /// An address, which may hold templates.

@@ -1,9 +1,9 @@
 //! Targets for what peers send: gossip datagrams and messages, RPC frames, Raft messages.
 
 use nomadd_rpc::{
-    EvaluationDequeueResponse, KeyringWrapRequest, NodeAllocationUpdateRequest, NodeAllocations, NodeHereRequest,
-    NodeOrder, NodeRegisterRequest, NodeSilentRequest, PlanSubmitRequest, ServerHelloRequest, ServerHelloResponse,
-    TunnelHello, decode, encode,
+    EvaluationDequeueResponse, KeyringWrapRequest, NodeAllocationUpdateRequest, NodeAllocations, NodeConnectionRequest,
+    NodeControlMessage, NodeRegisterRequest, NodeUnresponsiveRequest, PlanSubmitRequest, ServerHelloRequest,
+    ServerHelloResponse, TunnelHello, decode, encode,
 };
 
 /// A gossip datagram, delivered to a member of a pool.
@@ -22,30 +22,31 @@ pub fn raft_message(data: &[u8]) -> bool {
 }
 
 /// Asserts that a decoded value survives a round trip.
-fn same<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(data: &[u8]) -> bool {
+fn round_trips<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(data: &[u8]) -> bool {
     let Ok(message) = decode::<T>(data) else { return false };
-    let again = encode(&message).unwrap_or_else(|error| panic!("cannot encode a decoded message: {error}"));
-    let again: T = decode(&again).unwrap_or_else(|error| panic!("cannot decode an encoded message: {error}"));
-    assert_eq!(format!("{again:?}"), format!("{message:?}"), "a message survives a round trip");
+    let round_tripped = encode(&message).unwrap_or_else(|error| panic!("cannot encode a decoded message: {error}"));
+    let round_tripped: T =
+        decode(&round_tripped).unwrap_or_else(|error| panic!("cannot decode an encoded message: {error}"));
+    assert_eq!(format!("{round_tripped:?}"), format!("{message:?}"), "a message survives a round trip");
     true
 }
 
 /// The frame of a call or a subscription; the first byte selects the method.
 pub fn rpc_frame(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
-    let kinds: [fn(&[u8]) -> bool; 12] = [
-        same::<NodeRegisterRequest>,
-        same::<NodeAllocationUpdateRequest>,
-        same::<NodeAllocations>,
-        same::<ServerHelloRequest>,
-        same::<ServerHelloResponse>,
-        same::<KeyringWrapRequest>,
-        same::<NodeHereRequest>,
-        same::<NodeSilentRequest>,
-        same::<EvaluationDequeueResponse>,
-        same::<PlanSubmitRequest>,
-        same::<TunnelHello>,
-        same::<NodeOrder>,
+    let decoders: [fn(&[u8]) -> bool; 12] = [
+        round_trips::<NodeRegisterRequest>,
+        round_trips::<NodeAllocationUpdateRequest>,
+        round_trips::<NodeAllocations>,
+        round_trips::<ServerHelloRequest>,
+        round_trips::<ServerHelloResponse>,
+        round_trips::<KeyringWrapRequest>,
+        round_trips::<NodeConnectionRequest>,
+        round_trips::<NodeUnresponsiveRequest>,
+        round_trips::<EvaluationDequeueResponse>,
+        round_trips::<PlanSubmitRequest>,
+        round_trips::<TunnelHello>,
+        round_trips::<NodeControlMessage>,
     ];
-    kinds[usize::from(*kind) % kinds.len()](data)
+    decoders[usize::from(*kind) % decoders.len()](data)
 }

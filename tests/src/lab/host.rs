@@ -13,12 +13,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::agent::binary;
-use crate::ctl::Finished;
+use crate::ctl::CommandOutput;
 use crate::process;
 use crate::wait::until;
 
 /// PID 1: mounts the host's file systems, then runs commands from the pipe until it closes.
-const INIT: &str = r#"set -e
+const INIT_SCRIPT: &str = r#"set -e
 mkdir -p "$1/tmp/bin" "$1/tmp/shared"
 mount --bind "$2" "$1/tmp/bin"
 mount --bind "$1/../shared" "$1/tmp/shared"
@@ -62,7 +62,18 @@ impl Host {
         std::fs::create_dir(&directory).expect("host names are unique");
         let binaries = binary("nomadd");
         let mut init = Command::new("unshare")
-            .args(["--net", "--mount", "--pid", "--uts", "--fork", "--kill-child", "--mount-proc", "bash", "-c", INIT])
+            .args([
+                "--net",
+                "--mount",
+                "--pid",
+                "--uts",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "bash",
+                "-c",
+                INIT_SCRIPT,
+            ])
             .arg("init")
             .arg(&directory)
             .arg(binaries.parent().expect("a directory of binaries"))
@@ -87,7 +98,7 @@ impl Host {
             agents: Mutex::new(BTreeMap::new()),
             init,
         };
-        host.reply("boot");
+        host.read_output("boot");
         host.init_pid = process::children(host.init.id()).first().copied().expect("unshare has forked");
         super::ip(&format!("link add v{number} type veth peer name eth0 netns {}", host.init_pid));
         super::ip(&format!("link set v{number} master br0 up"));
@@ -114,30 +125,35 @@ impl Host {
     /// If the command fails.
     #[track_caller]
     pub fn sh(&self, line: &str) -> String {
-        self.shell.lock().expect("the lock is not poisoned").0.write_all(format!("{line}\n").as_bytes()).expect("the command is written to init");
-        self.reply(line)
+        self.shell
+            .lock()
+            .expect("the lock is not poisoned")
+            .0
+            .write_all(format!("{line}\n").as_bytes())
+            .expect("the command is written to init");
+        self.read_output(line)
     }
     #[track_caller]
-    fn reply(&self, line: &str) -> String {
-        let mut printed = String::new();
+    fn read_output(&self, line: &str) -> String {
+        let mut output = String::new();
         let shell = &mut self.shell.lock().expect("the lock is not poisoned").1;
         loop {
-            let mut next = String::new();
-            let read = shell.read_line(&mut next).expect("init's output is readable");
+            let mut output_line = String::new();
+            let read = shell.read_line(&mut output_line).expect("init's output is readable");
             let init_log = || std::fs::read_to_string(self.directory.join("init.log")).unwrap_or_default();
             assert!(read > 0, "host {} exited during {line:?}: {}", self.name, init_log());
-            match next.strip_prefix("@end ") {
+            match output_line.strip_prefix("@end ") {
                 Some(code) => {
                     assert!(code.trim() == "0", "{line:?} on host {} exited with {code}: {}", self.name, init_log());
-                    return printed;
+                    return output;
                 }
-                None => printed.push_str(&next),
+                None => output.push_str(&output_line),
             }
         }
     }
 
     /// Writes a file into the host's `/tmp`, and returns its path as the host sees it.
-    pub fn file(&self, name: &str, text: &str) -> String {
+    pub fn write_file(&self, name: &str, text: &str) -> String {
         std::fs::write(self.directory.join("tmp").join(name), text).expect("the file is written");
         format!("/tmp/{name}")
     }
@@ -151,12 +167,12 @@ impl Host {
     }
 
     /// Its network namespace file. A process started in it has the test's files and the host's addresses.
-    pub fn network(&self) -> PathBuf {
+    pub fn netns_path(&self) -> PathBuf {
         format!("/proc/{}/ns/net", self.init_pid).into()
     }
 
     /// Runs a program on the host, as a logged-in user would.
-    pub async fn run(&self, arguments: &[&str]) -> Finished {
+    pub async fn run(&self, arguments: &[&str]) -> CommandOutput {
         let target = format!("-t{}", self.init_pid);
         let output = tokio::process::Command::new("nsenter")
             .args([&target, "-n", "-m", "-p", "-u", "env", "-i", "PATH=/tmp/bin:/usr/sbin:/usr/bin:/sbin:/bin"])
@@ -168,42 +184,42 @@ impl Host {
         output.await.expect("nsenter runs").into()
     }
     /// Runs nomadctl on the host; files are in `/tmp`.
-    pub async fn ctl(&self, arguments: &[&str]) -> Finished {
-        let mut all = vec!["env", "-C", "/tmp", "nomadctl"];
-        all.extend(arguments);
-        self.run(&all).await
+    pub async fn ctl(&self, arguments: &[&str]) -> CommandOutput {
+        let mut command = vec!["env", "-C", "/tmp", "nomadctl"];
+        command.extend(arguments);
+        self.run(&command).await
     }
 
     /// Starts an agent under a name; its log is `/tmp/NAME.log`.
-    pub fn start(&self, agent: &str, arguments: &str) {
-        self.start_with("", agent, arguments);
+    pub fn start_agent(&self, agent: &str, arguments: &str) {
+        self.start_agent_with_env("", agent, arguments);
     }
-    /// Like [`Self::start`], with additional environment variables, each `NAME=value`.
-    pub fn start_with(&self, environment: &str, agent: &str, arguments: &str) {
+    /// Like [`Self::start_agent`], with additional environment variables, each `NAME=value`.
+    pub fn start_agent_with_env(&self, environment: &str, agent: &str, arguments: &str) {
         let line =
             format!("setsid env {environment} nomadd agent {arguments} </dev/null >>/tmp/{agent}.log 2>&1 & echo $!");
         let pid = self.sh(&line).trim().parse().expect("a process id");
-        let before = self.agents.lock().expect("the lock is not poisoned").insert(agent.to_owned(), pid);
-        assert!(before.is_none(), "{agent} runs on {} already", self.name);
+        let previous = self.agents.lock().expect("the lock is not poisoned").insert(agent.to_owned(), pid);
+        assert!(previous.is_none(), "{agent} runs on {} already", self.name);
     }
     /// Sends a signal to an agent.
-    pub fn signal(&self, agent: &str, signal: &str) {
+    pub fn signal_agent(&self, agent: &str, signal: &str) {
         let pid = self.agents.lock().expect("the lock is not poisoned").get(agent).copied().expect("the agent runs");
         self.sh(&format!("kill -{signal} {pid}"));
     }
     /// Kills an agent with SIGKILL; its tasks keep running.
-    pub fn kill(&self, agent: &str) {
-        self.signal(agent, "KILL");
+    pub fn kill_agent(&self, agent: &str) {
+        self.signal_agent(agent, "KILL");
         let pid = self.agents.lock().expect("the lock is not poisoned").remove(agent).expect("the agent ran");
         self.sh(&format!("wait {pid}; true"));
     }
     /// Stops an agent with a signal and returns its exit code.
-    pub async fn stop(&self, agent: &str, signal: &str) -> i32 {
-        self.signal(agent, signal);
+    pub async fn stop_agent(&self, agent: &str, signal: &str) -> i32 {
+        self.signal_agent(agent, signal);
         let pid = self.agents.lock().expect("the lock is not poisoned").remove(agent).expect("the agent ran");
         until(&format!("{agent} on {} exits", self.name), || async {
-            let gone = self.sh(&format!("kill -0 {pid} 2>/dev/null && echo runs; true")).is_empty();
-            if gone { Ok(()) } else { Err(self.log(agent)) }
+            let exited = self.sh(&format!("kill -0 {pid} 2>/dev/null && echo runs; true")).is_empty();
+            if exited { Ok(()) } else { Err(self.log(agent)) }
         })
         .await;
         self.sh(&format!("wait {pid}; echo $?")).trim().parse().expect("a code")
@@ -212,7 +228,7 @@ impl Host {
     pub async fn join_with_retry(&self, address: &str) -> String {
         until("the join succeeds", || async {
             let output = self.ctl(&["server", "join", address]).await;
-            if output.code == 0 { Ok(output.out) } else { Err(output) }
+            if output.code == 0 { Ok(output.stdout) } else { Err(output) }
         })
         .await
     }
@@ -220,12 +236,12 @@ impl Host {
     pub async fn until_join_fails(&self, address: &str, message: &str) {
         until("the join is rejected", || async {
             let output = self.ctl(&["server", "join", address]).await;
-            if output.code == 1 && output.err.contains(message) { Ok(()) } else { Err(output) }
+            if output.code == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
         })
         .await;
     }
     /// Whether an agent was started and neither killed nor stopped.
-    pub fn is_up(&self, agent: &str) -> bool {
+    pub fn is_agent_running(&self, agent: &str) -> bool {
         self.agents.lock().expect("the lock is not poisoned").contains_key(agent)
     }
 
@@ -234,7 +250,7 @@ impl Host {
         Client::new(format!("http://{}:{port}", self.address()).parse().expect("a valid address"))
     }
     /// The response of the API on port 4646, or the error or timeout.
-    pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, String> {
+    pub async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<T, String> {
         match tokio::time::timeout(REQUEST_TIMEOUT, self.api_at(4646).call::<T>(request)).await {
             Ok(Ok(response)) => Ok(response.value),
             Ok(Err(error)) => Err(format!("{}: {error:?}", self.name)),
@@ -243,18 +259,18 @@ impl Host {
     }
     /// The JSON response to a GET, or the error.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
-        self.ask(Request::get(path)).await
+        self.call(Request::get(path)).await
     }
 
     /// Drops incoming packets that match an nft expression: `ip saddr 10.77.0.2`, `meta l4proto udp`.
-    pub fn drop_in(&self, packets: &str) {
-        self.filter("in", packets);
+    pub fn drop_incoming(&self, packets: &str) {
+        self.add_drop_rule("in", packets);
     }
     /// Drops outgoing packets that match.
-    pub fn drop_out(&self, packets: &str) {
-        self.filter("out", packets);
+    pub fn drop_outgoing(&self, packets: &str) {
+        self.add_drop_rule("out", packets);
     }
-    fn filter(&self, direction: &str, packets: &str) {
+    fn add_drop_rule(&self, direction: &str, packets: &str) {
         let (hook, link) = if direction == "in" { ("input", "iif") } else { ("output", "oif") };
         self.sh("nft add table inet cut");
         self.sh(&format!("nft 'add chain inet cut {direction} {{ type filter hook {hook} priority 0; }}'"));
@@ -266,16 +282,16 @@ impl Host {
     }
 
     /// Mounts a small tmpfs at a directory of the host. Call it before starting agents that use the directory.
-    pub fn disk(&self, directory: &str, megabytes: u32) {
+    pub fn mount_tmpfs(&self, directory: &str, megabytes: u32) {
         self.sh(&format!("mkdir -p {directory} && mount -t tmpfs -o size={megabytes}m tmpfs {directory}"));
     }
     /// Fills a disk to the last byte.
-    pub fn fill(&self, directory: &str) {
+    pub fn fill_disk(&self, directory: &str) {
         self.sh(&format!(
             "cat /dev/zero >{directory}/filler 2>/dev/null; cat /dev/zero >{directory}/filler2 2>/dev/null; true"
         ));
     }
-    /// Frees the space that `fill` took.
+    /// Frees the space that `fill_disk` took.
     pub fn remove_filler(&self, directory: &str) {
         self.sh(&format!("rm -f {directory}/filler {directory}/filler2"));
     }
@@ -302,8 +318,8 @@ impl Drop for Host {
             self.print_logs();
         }
         // `unshare --kill-child` kills PID 1, which terminates the whole host.
-        let _gone = Command::new("kill").args(["-KILL", &self.init_pid.to_string()]).status();
-        let _gone = self.init.kill();
-        let _ended = self.init.wait();
+        let _ignored = Command::new("kill").args(["-KILL", &self.init_pid.to_string()]).status();
+        let _ignored = self.init.kill();
+        let _status = self.init.wait();
     }
 }

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::LabCluster;
-use super::checks::Starts;
-use super::fleet::{job, put, text};
+use super::ground_truth::StartLog;
+use super::lab_cluster::{job, json_string, put_request};
 use crate::wait::until;
 
 /// The timeout of one write; longer than an election.
@@ -20,10 +20,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Concurrent writes.
 const WORKERS: usize = 3;
 /// One in this many writes is a batch job, which must run exactly once.
-const JOB_EVERY: u64 = 20;
+const WRITES_PER_JOB: u64 = 20;
 
 #[derive(Default)]
-struct Acknowledged {
+struct WriteLog {
     namespaces: BTreeSet<String>,
     jobs: BTreeSet<String>,
     /// The newest value of the namespace that is overwritten repeatedly.
@@ -35,58 +35,58 @@ struct Acknowledged {
 
 /// A writer in the background.
 pub struct Writer {
-    acknowledged: Arc<Mutex<Acknowledged>>,
+    log: Arc<Mutex<WriteLog>>,
     stopped: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Writer {
     /// Starts writing.
-    pub fn start(fleet: &LabCluster) -> Self {
-        let (acknowledged, stopped) = (Arc::<Mutex<Acknowledged>>::default(), Arc::<AtomicBool>::default());
-        let numbers = Arc::<AtomicU64>::default();
+    pub fn start(cluster: &LabCluster) -> Self {
+        let (log, stopped) = (Arc::<Mutex<WriteLog>>::default(), Arc::<AtomicBool>::default());
+        let sequence = Arc::<AtomicU64>::default();
         let tasks = (0..WORKERS).map(|worker| {
-            let servers: Vec<Client> = fleet.servers.iter().map(|server| server.api_at(4646)).collect();
-            let (token, numbers) = (fleet.lab.token(), numbers.clone());
-            tokio::spawn(Self::write(servers, token, worker, numbers, acknowledged.clone(), stopped.clone()))
+            let servers: Vec<Client> = cluster.servers.iter().map(|server| server.api_at(4646)).collect();
+            let (lab_id, sequence) = (cluster.lab.id(), sequence.clone());
+            tokio::spawn(Self::write_loop(servers, lab_id, worker, sequence, log.clone(), stopped.clone()))
         });
-        Self { tasks: tasks.collect(), acknowledged, stopped }
+        Self { tasks: tasks.collect(), log, stopped }
     }
 
-    async fn write(
+    async fn write_loop(
         servers: Vec<Client>,
-        token: String,
+        lab_id: String,
         worker: usize,
-        numbers: Arc<AtomicU64>,
-        acknowledged: Arc<Mutex<Acknowledged>>,
+        sequence: Arc<AtomicU64>,
+        log: Arc<Mutex<WriteLog>>,
         stop: Arc<AtomicBool>,
     ) {
         let mut server_index = worker;
         while !stop.load(Ordering::Relaxed) {
-            let number = numbers.fetch_add(1, Ordering::Relaxed) + 1;
-            let (kind, request) = write(&token, number, worker);
+            let number = sequence.fetch_add(1, Ordering::Relaxed) + 1;
+            let (kind, request) = next_write(&lab_id, number, worker);
             let response = tokio::time::timeout(
                 REQUEST_TIMEOUT,
                 servers[server_index % servers.len()].call::<Option<Value>>(request),
             )
             .await;
             {
-                let mut acknowledged = acknowledged.lock().expect("the lock is not poisoned");
+                let mut log = log.lock().expect("the lock is not poisoned");
                 if !matches!(response, Ok(Ok(_))) {
-                    acknowledged.unacknowledged.insert(number);
+                    log.unacknowledged.insert(number);
                 }
                 match response {
                     Ok(Ok(_)) => match kind {
-                        Kind::Namespace(name) => drop(acknowledged.namespaces.insert(name)),
-                        Kind::Job(name) => drop(acknowledged.jobs.insert(name)),
-                        Kind::Newest => acknowledged.newest = number,
+                        WriteKind::Namespace(name) => drop(log.namespaces.insert(name)),
+                        WriteKind::Job(name) => drop(log.jobs.insert(name)),
+                        WriteKind::Overwrite => log.newest = number,
                     },
-                    Ok(Err(error)) => acknowledged
-                        .failures
-                        .push(format!("{number} at s{}: {error}", server_index % servers.len() + 1)),
-                    Err(_) => acknowledged
-                        .failures
-                        .push(format!("{number} at s{}: no response", server_index % servers.len() + 1)),
+                    Ok(Err(error)) => {
+                        log.failures.push(format!("{number} at s{}: {error}", server_index % servers.len() + 1))
+                    }
+                    Err(_) => {
+                        log.failures.push(format!("{number} at s{}: no response", server_index % servers.len() + 1))
+                    }
                 }
             }
             server_index += 1;
@@ -94,51 +94,46 @@ impl Writer {
         }
     }
 
-    fn read<T>(&self, check: impl FnOnce(&Acknowledged) -> T) -> T {
-        check(&self.acknowledged.lock().expect("the lock is not poisoned"))
+    fn with_log<T>(&self, check: impl FnOnce(&WriteLog) -> T) -> T {
+        check(&self.log.lock().expect("the lock is not poisoned"))
     }
     /// The number of acknowledged writes.
     pub fn count(&self) -> usize {
-        self.read(|acknowledged| acknowledged.namespaces.len() + acknowledged.jobs.len())
+        self.with_log(|log| log.namespaces.len() + log.jobs.len())
     }
     /// The failed writes, with their errors.
     pub fn failures(&self) -> Vec<String> {
-        self.read(|acknowledged| acknowledged.failures.clone())
+        self.with_log(|log| log.failures.clone())
     }
     /// Waits for another acknowledgement, which shows that the cluster accepts writes.
     pub async fn until_acknowledged(&self) {
-        let (before, failed) = (self.count(), self.failures().len());
+        let (initial_count, initial_failures) = (self.count(), self.failures().len());
         until("a write is acknowledged", || async {
-            if self.count() > before + 3 { Ok(()) } else { Err(self.failures().split_off(failed)) }
+            if self.count() > initial_count + 3 { Ok(()) } else { Err(self.failures().split_off(initial_failures)) }
         })
         .await;
     }
 
     /// Checks that every running server has all acknowledged writes, and that each batch job ran once, or again only
     /// after its host was disconnected.
-    pub async fn verify(&self, fleet: &LabCluster) {
-        let (namespaces, jobs, newest, unacknowledged) = self.read(|acknowledged| {
-            (
-                acknowledged.namespaces.clone(),
-                acknowledged.jobs.clone(),
-                acknowledged.newest,
-                acknowledged.unacknowledged.clone(),
-            )
-        });
-        for server in fleet.up() {
-            let listed = until("the namespaces are listed", || server.get("/v1/namespaces")).await;
+    pub async fn verify(&self, cluster: &LabCluster) {
+        let (namespaces, jobs, newest, unacknowledged) =
+            self.with_log(|log| (log.namespaces.clone(), log.jobs.clone(), log.newest, log.unacknowledged.clone()));
+        for server in cluster.running_servers() {
+            let response = until("the namespaces are listed", || server.get("/v1/namespaces")).await;
             let present: BTreeSet<String> =
-                listed.as_array().into_iter().flatten().map(|one| text(&one["Name"])).collect();
+                response.as_array().into_iter().flatten().map(|namespace| json_string(&namespace["Name"])).collect();
             let lost: Vec<&String> = namespaces.difference(&present).collect();
             assert!(lost.is_empty(), "{} has lost {} of {}: {lost:?}", server.name(), lost.len(), namespaces.len());
-            let value = listed.as_array().into_iter().flatten().find(|one| one["Name"] == "newest");
-            let value = value.and_then(|one| one["Description"].as_str()?.parse::<u64>().ok()).unwrap_or_default();
+            let value = response.as_array().into_iter().flatten().find(|namespace| namespace["Name"] == "newest");
+            let value =
+                value.and_then(|namespace| namespace["Description"].as_str()?.parse::<u64>().ok()).unwrap_or_default();
             let is_late_write = unacknowledged.contains(&value);
             assert!(value >= newest || is_late_write, "{} shows {value}, and {newest} was acknowledged", server.name());
             until("all batch jobs are done", || async {
-                let listed = server.get("/v1/jobs?prefix=once-").await?;
-                let done = listed.as_array().into_iter().flatten().filter(|job| job["Status"] == "dead");
-                let done: BTreeSet<String> = done.map(|job| text(&job["ID"])).collect();
+                let response = server.get("/v1/jobs?prefix=once-").await?;
+                let done = response.as_array().into_iter().flatten().filter(|job| job["Status"] == "dead");
+                let done: BTreeSet<String> = done.map(|job| json_string(&job["ID"])).collect();
                 let pending: Vec<&String> = jobs.difference(&done).collect();
                 if pending.is_empty() {
                     Ok(())
@@ -148,48 +143,49 @@ impl Writer {
             })
             .await;
         }
-        let starts = Starts::read(&fleet.lab.shared());
+        let starts = StartLog::read(&cluster.lab.shared_dir());
         for job in &jobs {
-            let hosts = starts.hosts(job);
+            let hosts = starts.hosts_for(job);
             assert!(!hosts.is_empty(), "{job} never ran");
             // A job runs again if its completion could not be reported.
-            let connected_runs = hosts.iter().filter(|host| !fleet.lab.was_cut(host)).count();
+            let connected_runs = hosts.iter().filter(|host| !cluster.lab.was_disconnected(host)).count();
             assert!(connected_runs <= 1, "{job} ran more than once: on {hosts:?}");
         }
     }
 
     /// Stops writing, verifies, and returns the number of acknowledged writes and the failures.
-    pub async fn finish(mut self, fleet: &LabCluster) -> (usize, Vec<String>) {
+    pub async fn finish(mut self, cluster: &LabCluster) -> (usize, Vec<String>) {
         self.stopped.store(true, Ordering::Relaxed);
         for task in std::mem::take(&mut self.tasks) {
             task.await.expect("the writer exits cleanly");
         }
-        self.verify(fleet).await;
+        self.verify(cluster).await;
         (self.count(), self.failures())
     }
 }
 
-enum Kind {
+enum WriteKind {
     Namespace(String),
     Job(String),
-    Newest,
+    Overwrite,
 }
 
 /// The next write.
-fn write(token: &str, number: u64, worker: usize) -> (Kind, Request) {
-    let namespace = |name: &str| put("/v1/namespace", &json!({ "Name": name, "Description": number.to_string() }));
-    if number.is_multiple_of(JOB_EVERY) {
+fn next_write(lab_id: &str, number: u64, worker: usize) -> (WriteKind, Request) {
+    let namespace =
+        |name: &str| put_request("/v1/namespace", &json!({ "Name": name, "Description": number.to_string() }));
+    if number.is_multiple_of(WRITES_PER_JOB) {
         let name = format!("once-{number}");
-        let request = put("/v1/jobs", &job(token, &name, "batch", 1, "exit 0"));
-        return (Kind::Job(name), request);
+        let request = put_request("/v1/jobs", &job(lab_id, &name, "batch", 1, "exit 0"));
+        return (WriteKind::Job(name), request);
     }
     // Only one worker overwrites, so that the newest value is known.
     if worker == 0 && number.is_multiple_of(2) {
-        return (Kind::Newest, namespace("newest"));
+        return (WriteKind::Overwrite, namespace("newest"));
     }
     let name = format!("written-{number}");
     let request = namespace(&name);
-    (Kind::Namespace(name), request)
+    (WriteKind::Namespace(name), request)
 }
 
 impl Drop for Writer {

@@ -7,11 +7,11 @@ use tokio::net::TcpStream;
 /// A persistent connection.
 pub struct Connection {
     socket: TcpStream,
-    bytes: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// A response.
-pub struct Reply {
+pub struct Response {
     /// The status.
     pub status: u16,
     /// The header `X-Nomad-Index`, or 0.
@@ -20,7 +20,7 @@ pub struct Reply {
     pub body: Vec<u8>,
 }
 
-impl Reply {
+impl Response {
     /// The body's JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
@@ -28,12 +28,12 @@ impl Reply {
 }
 
 /// The bytes of a request.
-pub fn request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
-    request_as("", method, path, body)
+pub fn encode_request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+    encode_request_with_token("", method, path, body)
 }
 
-/// Like [`request`], with an ACL token unless it is empty.
-pub fn request_as(token: &str, method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+/// Like [`encode_request`], with an ACL token unless it is empty.
+pub fn encode_request_with_token(token: &str, method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     let token = if token.is_empty() { String::new() } else { format!("X-Nomad-Token: {token}\r\n") };
     let mut bytes = format!(
         "{method} {path} HTTP/1.1\r\nHost: localhost\r\n{token}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
@@ -54,49 +54,49 @@ impl Connection {
     pub async fn open_at(host: &str, port: u16) -> std::io::Result<Self> {
         let socket = TcpStream::connect((host, port)).await?;
         socket.set_nodelay(true)?;
-        Ok(Self { socket, bytes: Vec::with_capacity(64 << 10) })
+        Ok(Self { socket, buffer: Vec::with_capacity(64 << 10) })
     }
 
     /// Sends a request and reads its response.
-    pub async fn send(&mut self, request: &[u8]) -> std::io::Result<Reply> {
+    pub async fn send(&mut self, request: &[u8]) -> std::io::Result<Response> {
         self.socket.write_all(request).await?;
-        self.bytes.clear();
+        self.buffer.clear();
         let head_end = loop {
-            if let Some(at) = find(&self.bytes, b"\r\n\r\n") {
-                break at + 4;
+            if let Some(position) = find(&self.buffer, b"\r\n\r\n") {
+                break position + 4;
             }
             self.read_more().await?;
         };
-        let head = String::from_utf8_lossy(&self.bytes[..head_end]).to_ascii_lowercase();
+        let head = String::from_utf8_lossy(&self.buffer[..head_end]).to_ascii_lowercase();
         let header =
             |name: &str| head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::trim));
         let status = head.get(9..12).and_then(|code| code.parse().ok()).unwrap_or(0);
         let index = header("x-nomad-index").and_then(|text| text.parse().ok()).unwrap_or(0);
         let body = match header("content-length").and_then(|text| text.parse::<usize>().ok()) {
             Some(length) => {
-                while self.bytes.len() < head_end + length {
+                while self.buffer.len() < head_end + length {
                     self.read_more().await?;
                 }
-                self.bytes[head_end..head_end + length].to_vec()
+                self.buffer[head_end..head_end + length].to_vec()
             }
             None if head.contains("transfer-encoding: chunked") => {
-                while !self.bytes.ends_with(b"0\r\n\r\n") {
+                while !self.buffer.ends_with(b"0\r\n\r\n") {
                     self.read_more().await?;
                 }
-                unchunked(&self.bytes[head_end..])
+                decode_chunked(&self.buffer[head_end..])
             }
             None => Vec::new(),
         };
-        Ok(Reply { status, index, body })
+        Ok(Response { status, index, body })
     }
 
     /// Sends a GET; panics if that fails.
-    pub async fn get(&mut self, path: &str) -> Reply {
-        self.send(&request("GET", path, b"")).await.expect("a response")
+    pub async fn get(&mut self, path: &str) -> Response {
+        self.send(&encode_request("GET", path, b"")).await.expect("a response")
     }
 
     async fn read_more(&mut self) -> std::io::Result<()> {
-        if self.socket.read_buf(&mut self.bytes).await? == 0 {
+        if self.socket.read_buf(&mut self.buffer).await? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         Ok(())
@@ -107,7 +107,7 @@ fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
     bytes.windows(needle.len()).position(|window| window == needle)
 }
 
-fn unchunked(mut bytes: &[u8]) -> Vec<u8> {
+fn decode_chunked(mut bytes: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     while let Some(end) = find(bytes, b"\r\n") {
         let length =

@@ -11,12 +11,12 @@ use tokio::process::{Child, Command};
 use crate::agent::binary;
 
 /// A running process of simulated nodes; it is killed when this is dropped.
-pub struct Simulated {
+pub struct SimulatedNodes {
     child: Child,
-    last: Arc<Mutex<Value>>,
+    latest_counts: Arc<Mutex<Value>>,
 }
 
-impl Simulated {
+impl SimulatedNodes {
     /// Starts `nodes` nodes that use these servers (`HOST:PORT` of their RPC).
     pub fn start(nodes: usize, servers: &[String]) -> Self {
         let mut child = Command::new(binary("nomadd-simulated-nodes"))
@@ -28,27 +28,27 @@ impl Simulated {
             .spawn()
             .expect("the simulation starts");
         let output = child.stdout.take().expect("its output is piped");
-        let last = Arc::new(Mutex::new(Value::Null));
-        let latest = Arc::clone(&last);
+        let latest_counts = Arc::new(Mutex::new(Value::Null));
+        let shared_counts = Arc::clone(&latest_counts);
         tokio::spawn(async move {
             let mut lines = BufReader::new(output).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Ok(counts) = serde_json::from_str(&line) {
-                    *latest.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+                    *shared_counts.lock().unwrap_or_else(PoisonError::into_inner) = counts;
                 }
             }
         });
-        Self { child, last }
+        Self { child, latest_counts }
     }
 
     /// The latest value of a counter, such as `assigned`.
     pub fn count(&self, name: &str) -> u64 {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)[name].as_u64().unwrap_or(0)
+        self.latest_counts.lock().unwrap_or_else(PoisonError::into_inner)[name].as_u64().unwrap_or(0)
     }
 
     /// The latest values of all counters.
     pub fn counts(&self) -> Value {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.latest_counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The id of the process.
@@ -57,10 +57,10 @@ impl Simulated {
     }
 
     /// Waits until a counter reaches a value; returns `false` on timeout.
-    pub async fn until_count(&self, name: &str, wanted: u64, limit: Duration) -> bool {
+    pub async fn wait_for_count(&self, name: &str, target: u64, timeout: Duration) -> bool {
         let started_at = std::time::Instant::now();
-        while self.count(name) < wanted {
-            if started_at.elapsed() > limit {
+        while self.count(name) < target {
+            if started_at.elapsed() > timeout {
                 return false;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

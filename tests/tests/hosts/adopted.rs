@@ -1,13 +1,13 @@
 //! Adopted tasks of every driver: exec with a terminal, signals, statistics, restarts and OOM kills work as before.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::lab::{Lab, on_hosts};
+use nomadd_tests::lab::{Lab, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
 use super::units::{boot, job, register, until_status};
 
-const AGENT: &str = r#"server {
+const AGENT_CONFIG: &str = r#"server {
   enabled = true
 }
 client {
@@ -34,11 +34,11 @@ const MEMORY_HOG: &str = "trap 'echo signalled' USR1\nuntil [ -e $NOMAD_TASK_DIR
     x=0123456789abcdef; while :; do x=$x$x; done";
 
 /// Creates a JAR whose main class is part of every JRE.
-const ARCHIVE: &str = "import zipfile\nwith zipfile.ZipFile('/srv/waits.jar', 'w') as archive:\n    \
+const MAKE_JAR_SCRIPT: &str = "import zipfile\nwith zipfile.ZipFile('/srv/waits.jar', 'w') as archive:\n    \
     archive.writestr('META-INF/MANIFEST.MF', 'Manifest-Version: 1.0\\nMain-Class: sun.security.tools.keytool.Main\\n')";
 
 /// Runs a command in a task on a pseudo-terminal, shrinks the window, and stops the command with Ctrl-C.
-const TERMINAL: &str = r#"import fcntl, os, pty, struct, sys, termios
+const TTY_EXEC_SCRIPT: &str = r#"import fcntl, os, pty, struct, sys, termios
 def resize(fd, rows, columns):
     fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 def wait_for(text):
@@ -81,15 +81,15 @@ fn driver_job(driver: &str, config: &Value, memory: u32) -> Value {
 }
 
 #[test]
-fn adopted_tasks_of_every_driver_keep_all_operations() {
-    on_hosts(adopted);
+fn adopted_tasks_of_every_driver_support_all_operations() {
+    with_lab(adopted_task_operations);
 }
 
-async fn adopted(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
-    let registry = Registry::start_in(host.network()).await;
+async fn adopted_task_operations(lab: Lab) {
+    let host = boot(&lab, AGENT_CONFIG).await;
+    let registry = Registry::start_in(host.netns_path()).await;
     let image = registry.push("eats:1", "", &[]);
-    host.run(&["python3", "-c", ARCHIVE]).await.ok();
+    host.run(&["python3", "-c", MAKE_JAR_SCRIPT]).await.expect_ok();
     host.sh("mkfifo -m 666 /srv/never && truncate -s 1M /srv/disk.img").await;
     let shell = json!({ "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
     let container_config = json!({ "image": image, "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
@@ -116,7 +116,7 @@ async fn adopted(lab: Lab) {
     for (driver, ..) in &tasks {
         ids.push(until_status(&host, driver, "running").await["ID"].as_str().unwrap().to_owned());
     }
-    let units = host.units().await;
+    let units = host.task_units().await;
     host.kill_agent().await;
 
     for ((driver, _, _, signal, expected_output), id) in tasks.iter().zip(&ids) {
@@ -128,18 +128,18 @@ async fn adopted(lab: Lab) {
         .await;
         // A virtual machine does not support exec.
         if *driver != "qemu" {
-            host.run(&["timeout", "300", "python3", "-c", TERMINAL, id]).await.code(8);
+            host.run(&["timeout", "300", "python3", "-c", TTY_EXEC_SCRIPT, id]).await.code(8);
         }
-        host.run(&["nomadctl", "alloc", "signal", "-s", signal, id]).await.ok();
+        host.run(&["nomadctl", "alloc", "signal", "-s", signal, id]).await.expect_ok();
         until(&format!("the signal has reached {driver}"), || async {
             let logs = host.run(&["nomadctl", "alloc", "logs", id]).await;
-            if logs.code == 0 && logs.out.contains(expected_output) { Ok(()) } else { Err(logs) }
+            if logs.code == 0 && logs.stdout.contains(expected_output) { Ok(()) } else { Err(logs) }
         })
         .await;
     }
-    assert_eq!(host.units().await, units, "no task was restarted");
+    assert_eq!(host.task_units().await, units, "no task was restarted");
     for ((driver, ..), id) in tasks.iter().zip(&ids) {
-        host.run(&["nomadctl", "alloc", "restart", id]).await.ok();
+        host.run(&["nomadctl", "alloc", "restart", id]).await.expect_ok();
         until(&format!("{driver} runs again"), || async {
             let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
             let state = &allocation["TaskStates"]["t"];
@@ -153,9 +153,9 @@ async fn adopted(lab: Lab) {
         let trigger_oom =
             ["nomadctl", "alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "touch $NOMAD_TASK_DIR/eat"];
         until(&format!("the OOM of {driver} is triggered"), || async {
-            let reported = host.run(&trigger_oom).await;
+            let output = host.run(&trigger_oom).await;
             // The command may be killed along with the task that it triggered.
-            if matches!(reported.code, 0 | 137) { Ok(()) } else { Err(reported) }
+            if matches!(output.code, 0 | 137) { Ok(()) } else { Err(output) }
         })
         .await;
         let failed = until_status(&host, driver, "failed").await;

@@ -1,53 +1,57 @@
 //! Host clocks jump forward and back by an hour under a write workload. All lab hosts share the kernel's clock, so
 //! agents get their own through libfaketime. Monotonic time is unaffected, as when a real clock is set.
 
-use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts};
+use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, with_lab};
 
-use super::deaths::assert_undisturbed;
+use super::crashes::assert_undisturbed;
 
 /// The file with a host's clock offset, in seconds.
-const CLOCK: &str = "clock";
+const CLOCK_FILE: &str = "clock";
 
 fn set_offset(host: &Host, seconds: i64) {
     // Replaced atomically, since a partial file would be a different offset.
-    host.file("clock.new", &format!("{seconds:+}\n"));
-    std::fs::rename(host.path("clock.new"), host.path(CLOCK)).unwrap();
+    host.write_file("clock.new", &format!("{seconds:+}\n"));
+    std::fs::rename(host.path("clock.new"), host.path(CLOCK_FILE)).unwrap();
 }
 
 #[test]
-fn nothing_is_lost_and_no_task_is_touched_while_clocks_jump() {
-    on_hosts(jumps);
+fn clock_jumps_lose_no_writes_and_restart_no_tasks() {
+    with_lab(clock_jumps);
 }
 
-async fn jumps(lab: Lab) {
-    let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
-    fleet.service("web", 10).await;
-    for host in fleet.all() {
+async fn clock_jumps(lab: Lab) {
+    let cluster = LabCluster::form(lab, 3, 5, |_| ()).await;
+    cluster.run_service("web", 10).await;
+    for host in cluster.hosts() {
         set_offset(host, 0);
-        LabCluster::kill(host);
+        LabCluster::kill_agent(host);
         let library = "LD_PRELOAD=/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
         let options = "FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1";
-        LabCluster::start_with(host, &format!("{library} FAKETIME_TIMESTAMP_FILE=/tmp/{CLOCK} {options}"));
+        LabCluster::start_agent_with_env(
+            host,
+            &format!("{library} FAKETIME_TIMESTAMP_FILE=/tmp/{CLOCK_FILE} {options}"),
+        );
     }
-    let writer = Writer::start(&fleet);
-    assert_undisturbed(&fleet, &writer, "start-up").await;
-    for (what, seconds) in [("an hour ahead", 3600), ("correct again", 0), ("an hour behind", -3600), ("correct again", 0)]
+    let writer = Writer::start(&cluster);
+    assert_undisturbed(&cluster, &writer, "start-up").await;
+    for (description, seconds) in
+        [("an hour ahead", 3600), ("correct again", 0), ("an hour behind", -3600), ("correct again", 0)]
     {
-        let leader = fleet.leader().await;
-        println!("== the leader's clock is {what}");
-        set_offset(&fleet.servers[leader], seconds);
-        until_offset_visible(&fleet.servers[leader], seconds).await;
-        assert_undisturbed(&fleet, &writer, &format!("the leader's clock {what}")).await;
-        println!("== the clocks of a follower and of two clients are {what}");
-        for host in [&fleet.servers[(leader + 1) % 3], &fleet.clients[0], &fleet.clients[1]] {
+        let leader = cluster.leader().await;
+        println!("== the leader's clock is {description}");
+        set_offset(&cluster.servers[leader], seconds);
+        until_offset_visible(&cluster.servers[leader], seconds).await;
+        assert_undisturbed(&cluster, &writer, &format!("the leader's clock {description}")).await;
+        println!("== the clocks of a follower and of two clients are {description}");
+        for host in [&cluster.servers[(leader + 1) % 3], &cluster.clients[0], &cluster.clients[1]] {
             set_offset(host, seconds);
         }
-        until_offset_visible(&fleet.clients[0], seconds).await;
-        assert_undisturbed(&fleet, &writer, &format!("the clocks of others {what}")).await;
+        until_offset_visible(&cluster.clients[0], seconds).await;
+        assert_undisturbed(&cluster, &writer, &format!("the clocks of others {description}")).await;
         // Any leader then has a different clock than its followers.
-        fleet.all().for_each(|host| set_offset(host, 0));
+        cluster.hosts().for_each(|host| set_offset(host, 0));
     }
-    let (count, failures) = writer.finish(&fleet).await;
+    let (count, failures) = writer.finish(&cluster).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
 

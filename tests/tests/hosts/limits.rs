@@ -1,18 +1,18 @@
 //! CPU, memory, I/O and process limits of tasks, as the kernel of a systemd host reports them.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT, boot, event, job, register, unit_of, until_status};
+use super::units::{AGENT, boot, event, job, register, until_status, until_unit};
 
 #[test]
-fn the_limits_of_a_tasks_configuration_are_those_of_its_unit() {
-    on_hosts(limits);
+fn task_config_limits_are_applied_to_its_unit() {
+    with_lab(unit_limits);
 }
 
-async fn limits(lab: Lab) {
+async fn unit_limits(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let mut body = job("held", "service", &[("t", "echo $(nice) $(ulimit -Sn) $(ulimit -Hn); exec sleep 1000")]);
     let config = &mut body["Job"]["TaskGroups"][0]["Tasks"][0]["Config"];
@@ -29,24 +29,27 @@ async fn limits(lab: Lab) {
     }
     register(&host, &body).await;
     let allocation = until_status(&host, "held", "running").await;
-    let unit = unit_of(&host, &allocation, "t").await;
+    let unit = until_unit(&host, &allocation, "t").await;
     let node = host.get(&format!("/v1/node/{}", allocation["NodeID"].as_str().unwrap())).await.unwrap();
     let mhz_per_core = node["NodeResources"]["Cpu"]["CpuShares"].as_u64().unwrap()
         / node["NodeResources"]["Cpu"]["TotalCpuCores"].as_u64().unwrap();
     let quota = 50 * 1_000_000 / mhz_per_core;
-    let path = host.property(&unit, "ControlGroup").await;
+    let path = host.unit_property(&unit, "ControlGroup").await;
     let read = async |v1: &str, v2: &str| {
-        let line =
-            format!("cat /sys/fs/cgroup/{}{path}/{} 2>/dev/null || cat /sys/fs/cgroup{path}/{v2}", parent(v1), v1);
+        let line = format!(
+            "cat /sys/fs/cgroup/{}{path}/{} 2>/dev/null || cat /sys/fs/cgroup{path}/{v2}",
+            v1_controller(v1),
+            v1
+        );
         host.sh(&line).await.trim().to_owned()
     };
     let cpu_max = read("cpu.cfs_quota_us", "cpu.max").await;
     assert_eq!(cpu_max.split(' ').next(), Some(&*(quota / 10).max(1000).to_string()), "{quota} us a second");
     assert_eq!(read("pids.max", "pids.max").await, "21", "the limit plus one for the executor");
-    let written = read("blkio.throttle.write_bps_device", "io.max").await;
-    assert!(written.contains("5000000"), "{written}");
-    let reads = read("blkio.throttle.read_iops_device", "io.max").await;
-    assert!(reads.contains("900"), "{reads}");
+    let write_limit = read("blkio.throttle.write_bps_device", "io.max").await;
+    assert!(write_limit.contains("5000000"), "{write_limit}");
+    let read_limit = read("blkio.throttle.read_iops_device", "io.max").await;
+    assert!(read_limit.contains("900"), "{read_limit}");
     until("the task prints its nice value and ulimits", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output.trim() == "7 100 200" { Ok(()) } else { Err(output) }
@@ -63,13 +66,13 @@ async fn limits(lab: Lab) {
 }
 
 #[test]
-fn a_task_with_cores_runs_on_these_and_may_exceed_its_memory_as_far_as_it_asks() {
-    on_hosts(cores);
+fn task_is_pinned_to_reserved_cores_and_limited_by_memory_max() {
+    with_lab(reserved_cores);
 }
 
-async fn cores(lab: Lab) {
-    let more = "enabled = true\n  default_scheduler_config {\n    memory_oversubscription_enabled = true\n  }";
-    let host = boot(&lab, &AGENT.replacen("enabled = true", more, 1)).await;
+async fn reserved_cores(lab: Lab) {
+    let server_block = "enabled = true\n  default_scheduler_config {\n    memory_oversubscription_enabled = true\n  }";
+    let host = boot(&lab, &AGENT.replacen("enabled = true", server_block, 1)).await;
     let mut body = job("alone", "service", &[("t", "grep Cpus_allowed_list /proc/self/status; exec sleep 1000")]);
     body["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "Cores": 1, "MemoryMB": 32, "MemoryMaxMB": 48 });
     register(&host, &body).await;
@@ -81,80 +84,80 @@ async fn cores(lab: Lab) {
         if output == format!("Cpus_allowed_list:\t{core}\n") { Ok(()) } else { Err(output) }
     })
     .await;
-    let unit = unit_of(&host, &allocation, "t").await;
-    assert_eq!(host.property(&unit, "MemoryMax").await, (48 << 20).to_string());
+    let unit = until_unit(&host, &allocation, "t").await;
+    assert_eq!(host.unit_property(&unit, "MemoryMax").await, (48 << 20).to_string());
 }
 
 #[test]
-fn an_allocation_gets_its_share_of_the_processors_also_in_a_slice_that_has_none() {
-    on_hosts(shares);
+fn implicitly_created_slice_gets_the_allocations_cpu_weight() {
+    with_lab(slice_weight);
 }
 
-async fn shares(lab: Lab) {
+async fn slice_weight(lab: Lab) {
     let host = boot(&lab, AGENT).await;
-    let (allocation, slice) = pair(&host).await;
+    let (allocation, slice) = run_two_tasks(&host).await;
     let id = allocation["ID"].as_str().unwrap();
     // Simulate a slice that systemd created implicitly, as releases before 252 do.
     host.sh(&format!("systemctl set-property --runtime {slice} CPUWeight=100")).await;
     let restart = Request::put(format!("/v1/client/allocation/{id}/restart")).json(&json!({ "TaskName": "one" }));
-    let _: Value = host.ask(restart.unwrap()).await.unwrap();
+    let _: Value = host.call(restart.unwrap()).await.unwrap();
     until("the slice has the combined weight of both tasks", || async {
-        let weight = host.property(&slice, "CPUWeight").await;
+        let weight = host.unit_property(&slice, "CPUWeight").await;
         if weight == "9" { Ok(()) } else { Err(weight) }
     })
     .await;
 }
 
 /// An allocation whose tasks `one` and `other` both run, and its slice.
-async fn pair(host: &Booted) -> (Value, String) {
+async fn run_two_tasks(host: &SystemdHost) -> (Value, String) {
     register(host, &job("pair", "service", &[("one", "exec sleep 1000"), ("other", "exec sleep 1000")])).await;
     let allocation = until_status(host, "pair", "running").await;
     let path = format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap());
     until("both tasks run", || async {
         let found = host.get(&path).await?;
         let states = &found["TaskStates"];
-        let run = ["one", "other"].iter().all(|task| states[task]["State"] == "running");
-        if run { Ok(()) } else { Err(states.to_string()) }
+        let both_running = ["one", "other"].iter().all(|task| states[task]["State"] == "running");
+        if both_running { Ok(()) } else { Err(states.to_string()) }
     })
     .await;
-    let slice = host.property(&unit_of(host, &allocation, "other").await, "Slice").await;
+    let slice = host.unit_property(&until_unit(host, &allocation, "other").await, "Slice").await;
     (allocation, slice)
 }
 
 #[test]
-fn an_allocation_keeps_its_share_when_what_is_left_of_one_of_its_tasks_is_removed() {
-    on_hosts(kept_share);
+fn slice_weight_survives_cleanup_of_one_task() {
+    with_lab(slice_weight_after_cleanup);
 }
 
-async fn kept_share(lab: Lab) {
+async fn slice_weight_after_cleanup(lab: Lab) {
     let host = boot(&lab, AGENT).await;
-    let (allocation, slice) = pair(&host).await;
+    let (allocation, slice) = run_two_tasks(&host).await;
     // Where systemd before 252 stores the weight.
     let drop_in_dir = format!("/run/systemd/system.control/{slice}.d");
     host.sh(&format!("mkdir -p {drop_in_dir} && printf '[Slice]\\nCPUWeight=9\\n' >{drop_in_dir}/50-CPUWeight.conf"))
         .await;
-    let [one, other] = [unit_of(&host, &allocation, "one").await, unit_of(&host, &allocation, "other").await];
+    let [one, other] = [until_unit(&host, &allocation, "one").await, until_unit(&host, &allocation, "other").await];
     host.sh(&format!("systemctl stop nomadd && systemctl kill -s KILL --kill-whom=main {one}")).await;
     until("one task's unit is gone", || async {
-        let units = host.units().await;
+        let units = host.task_units().await;
         if units == [other.clone()] { Ok(()) } else { Err(units) }
     })
     .await;
     host.sh("systemctl start nomadd").await;
     // The task runs again only after its leftovers were removed.
-    unit_of(&host, &allocation, "one").await;
-    host.run(&["ls", &drop_in_dir]).await.ok();
+    until_unit(&host, &allocation, "one").await;
+    host.run(&["ls", &drop_in_dir]).await.expect_ok();
 
-    let _: Value = host.ask(Request::delete("/v1/job/pair")).await.unwrap();
+    let _: Value = host.call(Request::delete("/v1/job/pair")).await.unwrap();
     until("the drop-in is removed with the allocation", || async {
-        let _: Value = host.ask(Request::put("/v1/client/gc")).await?;
-        let left = host.run(&["ls", &drop_in_dir]).await;
-        if left.code == 0 { Err(left.out) } else { Ok(()) }
+        let _: Value = host.call(Request::put("/v1/client/gc")).await?;
+        let listing = host.run(&["ls", &drop_in_dir]).await;
+        if listing.code == 0 { Err(listing.stdout) } else { Ok(()) }
     })
     .await;
 }
 
 /// The cgroup v1 controller of an interface file.
-fn parent(file: &str) -> &str {
+fn v1_controller(file: &str) -> &str {
     file.split('.').next().unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 //! failures.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Host, Lab, LabCluster, on_hosts};
+use nomadd_tests::lab::{Host, Lab, LabCluster, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
@@ -12,57 +12,61 @@ const SCRIPT: &str = "kept=$NOMAD_ALLOC_DIR/data/kept; found=$(cat $kept local/m
     exec sleep 100000";
 
 #[test]
-fn the_ephemeral_disk_migrates_or_an_event_gives_the_reason() {
-    on_hosts(migrate);
+fn ephemeral_disk_migrates_or_an_event_reports_the_reason() {
+    with_lab(migrate);
 }
 
 async fn migrate(lab: Lab) {
-    let fleet = LabCluster::form(lab, 3, 2, |_| ()).await;
-    let server = &fleet.servers[0];
-    let mut job = fleet.job("keeps", "service", 1, SCRIPT);
+    let cluster = LabCluster::form(lab, 3, 2, |_| ()).await;
+    let server = &cluster.servers[0];
+    let mut job = cluster.job("keeps", "service", 1, SCRIPT);
     job["Job"]["TaskGroups"][0]["EphemeralDisk"] = json!({ "SizeMB": 20, "Migrate": true, "Sticky": true });
     job["Job"]["TaskGroups"][0]["Migrate"] = json!({ "MaxParallel": 1, "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
     until("the job is registered", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
-    fleet.runs("keeps", 1).await;
-    let (first_id, first) = runs_on(&fleet).await;
-    until_found(&fleet, &format!("{first} finds")).await;
+    cluster.wait_for_running("keeps", 1).await;
+    let (first_id, first) = running_allocation(&cluster).await;
+    until_recorded(&cluster, &format!("{first} finds")).await;
 
     // More than one chunk of the stream, and a symbolic link.
-    let data = host(&fleet, &first).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
+    let data = client_named(&cluster, &first).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
     let data = data.trim();
-    host(&fleet, &first).sh(&format!("head -c 3000000 /dev/urandom >{data}/large && ln -s kept {data}/link"));
-    let sum = host(&fleet, &first).sh(&format!("sha256sum <{data}/large"));
+    client_named(&cluster, &first).sh(&format!("head -c 3000000 /dev/urandom >{data}/large && ln -s kept {data}/link"));
+    let checksum = client_named(&cluster, &first).sh(&format!("sha256sum <{data}/large"));
 
-    drain(&fleet, &first).await;
-    let (second_id, second) = until_replaced(&fleet, &first_id).await;
+    drain(&cluster, &first).await;
+    let (second_id, second) = until_replaced(&cluster, &first_id).await;
     assert_ne!(first, second);
-    until_found(&fleet, &format!("{second} finds {first} mine-{first}")).await;
-    let data = host(&fleet, &second).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
+    until_recorded(&cluster, &format!("{second} finds {first} mine-{first}")).await;
+    let data = client_named(&cluster, &second).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
     let data = data.trim();
-    assert_eq!(host(&fleet, &second).sh(&format!("sha256sum <{data}/large")), sum, "the content is unchanged");
-    assert_eq!(host(&fleet, &second).sh(&format!("readlink {data}/link")).trim(), "kept");
+    assert_eq!(
+        client_named(&cluster, &second).sh(&format!("sha256sum <{data}/large")),
+        checksum,
+        "the content is unchanged"
+    );
+    assert_eq!(client_named(&cluster, &second).sh(&format!("readlink {data}/link")).trim(), "kept");
 
     // On the same node the files are moved, not copied.
-    let inode = host(&fleet, &second).sh(&format!("stat -c %i {data}/large"));
+    let inode = client_named(&cluster, &second).sh(&format!("stat -c %i {data}/large"));
     until("the allocation is stopped", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({}))).await;
-    let (third_id, third) = until_replaced(&fleet, &second_id).await;
+    let (third_id, third) = until_replaced(&cluster, &second_id).await;
     assert_eq!(third, second);
-    until_found(&fleet, &format!("{second} finds {first} {second} mine-{first} mine-{second}")).await;
-    let data = host(&fleet, &third).sh(&format!("find /tmp/data -path '*{third_id}/alloc/data'"));
+    until_recorded(&cluster, &format!("{second} finds {first} {second} mine-{first} mine-{second}")).await;
+    let data = client_named(&cluster, &third).sh(&format!("find /tmp/data -path '*{third_id}/alloc/data'"));
     let data = data.trim();
-    assert_eq!(host(&fleet, &third).sh(&format!("stat -c %i {data}/large")), inode);
+    assert_eq!(client_named(&cluster, &third).sh(&format!("stat -c %i {data}/large")), inode);
 
     // Nothing is migrated if the data exceeds the job's disk size, and an event says so.
-    host(&fleet, &third).sh(&format!("head -c 60000000 /dev/zero >{data}/too-much"));
-    let node = node(&fleet, &first).await;
+    client_named(&cluster, &third).sh(&format!("head -c 60000000 /dev/zero >{data}/too-much"));
+    let node = node_id(&cluster, &first).await;
     until("the first node is eligible again", || {
         put(server, format!("/v1/node/{node}/drain"), json!({ "DrainSpec": null, "MarkEligible": true }))
     })
     .await;
-    drain(&fleet, &third).await;
-    let (fourth_id, fourth) = until_replaced(&fleet, &third_id).await;
+    drain(&cluster, &third).await;
+    let (fourth_id, fourth) = until_replaced(&cluster, &third_id).await;
     assert_eq!(fourth, first);
-    until_found(&fleet, &format!("{first} finds \n")).await;
+    until_recorded(&cluster, &format!("{first} finds \n")).await;
     let reported = until("the event is emitted", || async {
         let allocation = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
         let events = allocation["TaskStates"]["t"]["Events"].to_string();
@@ -70,30 +74,30 @@ async fn migrate(lab: Lab) {
     })
     .await;
     assert!(reported.contains("exceed the ephemeral_disk size"), "{reported}");
-    assert!(!host(&fleet, &fourth).sh(&format!("ls -a /tmp/data/alloc/{fourth_id}")).contains(".previous"));
+    assert!(!client_named(&cluster, &fourth).sh(&format!("ls -a /tmp/data/alloc/{fourth_id}")).contains(".previous"));
 }
 
-fn host<'a>(fleet: &'a LabCluster, name: &str) -> &'a Host {
-    fleet.clients.iter().find(|client| client.name() == name).unwrap()
+fn client_named<'a>(cluster: &'a LabCluster, name: &str) -> &'a Host {
+    cluster.clients.iter().find(|client| client.name() == name).unwrap()
 }
 
 async fn put(server: &Host, path: String, body: Value) -> Result<Value, String> {
-    server.ask(Request::put(&path).json(&body).unwrap()).await
+    server.call(Request::put(&path).json(&body).unwrap()).await
 }
 
 /// The id of the running allocation and the name of its node.
-async fn runs_on(fleet: &LabCluster) -> (String, String) {
-    until_replaced(fleet, "").await
+async fn running_allocation(cluster: &LabCluster) -> (String, String) {
+    until_replaced(cluster, "").await
 }
 
 /// Waits until an allocation other than `old` is running, and `old` is not.
-async fn until_replaced(fleet: &LabCluster, old: &str) -> (String, String) {
+async fn until_replaced(cluster: &LabCluster, old: &str) -> (String, String) {
     until("the replacement runs", || async {
-        let stubs = fleet.servers[0].get("/v1/job/keeps/allocations").await?;
+        let stubs = cluster.servers[0].get("/v1/job/keeps/allocations").await?;
         let running: Vec<&Value> =
             stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running").collect();
         match running[..] {
-            [stub] if stub["ID"] != *old => Ok((text(&stub["ID"]), text(&stub["NodeName"]))),
+            [stub] if stub["ID"] != *old => Ok((json_string(&stub["ID"]), json_string(&stub["NodeName"]))),
             _ => Err(stubs.to_string()),
         }
     })
@@ -101,29 +105,29 @@ async fn until_replaced(fleet: &LabCluster, old: &str) -> (String, String) {
 }
 
 /// Waits until a task has recorded this text.
-async fn until_found(fleet: &LabCluster, what: &str) {
+async fn until_recorded(cluster: &LabCluster, expected: &str) {
     until("the task has recorded what it found", || async {
-        let found = std::fs::read_to_string(fleet.lab.shared().join("found")).unwrap_or_default();
-        if found.contains(what) { Ok(()) } else { Err(format!("{found}; wanted {what:?}")) }
+        let found = std::fs::read_to_string(cluster.lab.shared_dir().join("found")).unwrap_or_default();
+        if found.contains(expected) { Ok(()) } else { Err(format!("{found}; wanted {expected:?}")) }
     })
     .await;
 }
 
-async fn node(fleet: &LabCluster, name: &str) -> String {
+async fn node_id(cluster: &LabCluster, name: &str) -> String {
     until("the node is listed", || async {
-        let nodes = fleet.servers[0].get("/v1/nodes").await?;
+        let nodes = cluster.servers[0].get("/v1/nodes").await?;
         let found = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == *name);
-        found.map(|node| text(&node["ID"])).ok_or(nodes.to_string())
+        found.map(|node| json_string(&node["ID"])).ok_or(nodes.to_string())
     })
     .await
 }
 
-async fn drain(fleet: &LabCluster, name: &str) {
-    let node = node(fleet, name).await;
+async fn drain(cluster: &LabCluster, name: &str) {
+    let node = node_id(cluster, name).await;
     let spec = json!({ "DrainSpec": { "Deadline": 60_000_000_000_u64 } });
-    until("the node is drained", || put(&fleet.servers[0], format!("/v1/node/{node}/drain"), spec.clone())).await;
+    until("the node is drained", || put(&cluster.servers[0], format!("/v1/node/{node}/drain"), spec.clone())).await;
 }
 
-fn text(value: &Value) -> String {
+fn json_string(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }

@@ -2,12 +2,12 @@
 //! volume. Only the image's registry is replaced, and the image `mysql` contains Debian's MariaDB.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::lab::{Host, Lab, on_hosts};
-use nomadd_tests::{shared, until};
+use nomadd_tests::lab::{Host, Lab, with_lab};
+use nomadd_tests::{scenarios, until};
 
 /// Copies the host's MariaDB server and its libraries, and adds an entrypoint that initialises the database as the
 /// official image does.
-const IMAGE: &str = r#"PATH=$PATH:/usr/sbin
+const IMAGE_SCRIPT: &str = r#"PATH=$PATH:/usr/sbin
 server=$(command -v mariadbd) || { echo "no mariadbd here (packaging/install-deps)" >&2; exit 1; }
 cp --parents -L $(ldd $server | grep -o '/[^ ]*') .
 cp $server bin/mariadbd
@@ -34,7 +34,7 @@ END
 chmod +x entrypoint"#;
 
 /// The client has the host volume that `mysql.nomad` needs.
-const AGENT: &str = r#"data_dir = "/tmp/data"
+const AGENT_CONFIG: &str = r#"data_dir = "/tmp/data"
 server {
   enabled = true
 }
@@ -47,22 +47,22 @@ client {
 "#;
 
 #[test]
-fn a_database_of_an_old_job_file_is_there_again_with_its_volume_and_gone_without() {
-    on_hosts(mysql);
+fn hcl1_job_persists_its_database_only_with_the_host_volume() {
+    with_lab(mysql);
 }
 
 async fn mysql(lab: Lab) {
-    let Some(job) = shared::scenario("mysql-hcl1/mysql.nomad") else { return };
-    let host = lab.host("one");
-    let registry = Registry::start_in(host.network()).await;
+    let Some(job) = scenarios::read_scenario("mysql-hcl1/mysql.nomad") else { return };
+    let host = lab.add_host("one");
+    let registry = Registry::start_in(host.netns_path()).await;
     let config = ["--config.entrypoint", "/entrypoint", "--config.volume", "/var/lib/mysql"];
-    let image = registry.push("mysql:5.7.28", IMAGE, &config);
+    let image = registry.push("mysql:5.7.28", IMAGE_SCRIPT, &config);
     let job = job.replace("\"mysql:5.7.28\"", &format!("\"{image}\""));
     host.sh("mkdir /tmp/mysql");
-    host.file("agent.hcl", AGENT);
-    host.start("agent", "-config=/tmp/agent.hcl");
-    host.file("mysql.nomad", &job);
-    host.file("without.nomad", &without(&without(&job, "volume_mount {"), "volume \"mysql-vol\" {"));
+    host.write_file("agent.hcl", AGENT_CONFIG);
+    host.start_agent("agent", "-config=/tmp/agent.hcl");
+    host.write_file("mysql.nomad", &job);
+    host.write_file("without.nomad", &remove_block(&remove_block(&job, "volume_mount {"), "volume \"mysql-vol\" {"));
 
     until("the job is run", || async {
         let output = host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await;
@@ -71,12 +71,12 @@ async fn mysql(lab: Lab) {
     .await;
     query(&host, "create database kept; create table kept.t (n int); insert into kept.t values (42)").await;
     stop(&host).await;
-    host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await.ok();
+    host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await.expect_ok();
     assert_eq!(query(&host, "select n from kept.t").await, "42");
     stop(&host).await;
 
     for _ in 0..2 {
-        host.ctl(&["job", "run", "-hcl1", "without.nomad"]).await.ok();
+        host.ctl(&["job", "run", "-hcl1", "without.nomad"]).await.expect_ok();
         assert_eq!(
             query(&host, "select count(*) from information_schema.schemata where schema_name='kept'").await,
             "0"
@@ -87,7 +87,7 @@ async fn mysql(lab: Lab) {
 }
 
 /// Removes the block with this header from a job file.
-fn without(job: &str, block: &str) -> String {
+fn remove_block(job: &str, block: &str) -> String {
     let (before, rest) = job.split_once(block).unwrap();
     format!("{before}{}", rest.split_once('}').unwrap().1)
 }
@@ -98,18 +98,19 @@ async fn query(host: &Host, statement: &str) -> String {
         let client = ["mariadb", "--no-defaults", "-h10.77.0.1", "-uroot", "-prooooot", "-N", "-e", statement];
         let output = host.run(&client).await;
         // Retry only connection failures.
-        let is_unreachable = output.err.contains("Can't connect") || output.err.contains("Lost connection");
-        if is_unreachable { Err((output, host.log("agent"))) } else { Ok(output.ok().trim().to_owned()) }
+        let is_unreachable = output.stderr.contains("Can't connect") || output.stderr.contains("Lost connection");
+        if is_unreachable { Err((output, host.log("agent"))) } else { Ok(output.expect_ok().trim().to_owned()) }
     })
     .await
 }
 
 async fn stop(host: &Host) {
-    host.ctl(&["job", "stop", "mysql-5.7"]).await.ok();
+    host.ctl(&["job", "stop", "mysql-5.7"]).await.expect_ok();
     until("the allocations are complete and the port is free", || async {
-        let all = host.get("/v1/job/mysql-5.7/allocations").await?;
-        let all_complete = all.as_array().into_iter().flatten().all(|one| one["ClientStatus"] == "complete");
-        if all_complete { Ok(()) } else { Err(all.to_string()) }
+        let allocations = host.get("/v1/job/mysql-5.7/allocations").await?;
+        let all_complete =
+            allocations.as_array().into_iter().flatten().all(|allocation| allocation["ClientStatus"] == "complete");
+        if all_complete { Ok(()) } else { Err(allocations.to_string()) }
     })
     .await;
 }

@@ -1,7 +1,7 @@
 //! Mounts made inside a volume while its task runs, and their visibility under each `propagation_mode`.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::json;
 
@@ -30,23 +30,23 @@ plugin "docker" {
 
 #[test]
 fn mounts_in_a_volume_follow_its_propagation_mode() {
-    on_hosts(propagation);
+    with_lab(propagation);
 }
 
 async fn propagation(lab: Lab) {
-    let host = Booted::boot(&lab, "host").await;
-    let registry = Registry::start_in(host.network()).await;
+    let host = SystemdHost::boot(&lab, "host").await;
+    let registry = Registry::start_in(host.netns_path()).await;
     let image = registry.push("mounts:1", "", &[]);
     // The default on hosts that are not containers.
     host.sh("mount --make-rshared / && mkdir -p /srv/data && mount -t tmpfs data /srv/data").await;
     host.start_agent(AGENT).await;
     for driver in ["docker", "exec", "raw_exec"] {
-        for (mode, comes_in, goes_out) in
+        for (mode, host_to_task, task_to_host) in
             [("private", false, false), ("host-to-task", true, false), ("bidirectional", true, true)]
         {
             let id = format!("{driver}-{mode}");
             // An exec task may not mount.
-            let goes_out = goes_out && driver != "exec";
+            let task_to_host = task_to_host && driver != "exec";
             let script = format!(
                 "cd /mnt/{id}; mount -t tmpfs none out && touch out/of-task; touch runs; until [ -e go ]; do sleep 0.05; done; ls in >seen"
             );
@@ -64,16 +64,20 @@ async fn propagation(lab: Lab) {
             host.sh(&format!("mkdir -m 777 {directory} {directory}/in {directory}/out")).await;
             register(&host, &body).await;
             until("the task runs", || async {
-                let runs = host.run(&["test", "-e", &format!("{directory}/runs")]).await.code == 0;
-                if runs { Ok(()) } else { Err(host.get(&format!("/v1/job/{id}/allocations")).await) }
+                let is_running = host.run(&["test", "-e", &format!("{directory}/runs")]).await.code == 0;
+                if is_running { Ok(()) } else { Err(host.get(&format!("/v1/job/{id}/allocations")).await) }
             })
             .await;
-            let out = host
+            let host_listing = host
                 .sh(&format!("cd {directory}; mount -t tmpfs none in && touch in/of-host && ls out && touch go"))
                 .await;
             until_status(&host, &id, "complete").await;
-            let seen = host.sh(&format!("cat {directory}/seen")).await;
-            assert_eq!((seen == "of-host\n", out == "of-task\n"), (comes_in, goes_out), "{id}");
+            let task_listing = host.sh(&format!("cat {directory}/seen")).await;
+            assert_eq!(
+                (task_listing == "of-host\n", host_listing == "of-task\n"),
+                (host_to_task, task_to_host),
+                "{id}"
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 //! cgroup.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
@@ -12,17 +12,17 @@ const AGENT: &str = "data_dir = \"/home/alice/nomadd\"\nserver {\n  enabled = tr
     plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
 /// Runs a shell command as the unprivileged user.
-async fn as_user(host: &Booted, line: &str) -> String {
+async fn as_user(host: &SystemdHost, line: &str) -> String {
     let shell = ["runuser", "-u", "alice", "--", "sh", "-c"];
     let line = format!("cd; export XDG_RUNTIME_DIR=/run/user/$(id -u); {line}");
-    host.run(&[&shell[..], &[&*line]].concat()).await.ok()
+    host.run(&[&shell[..], &[&*line]].concat()).await.expect_ok()
 }
 
-async fn ready(host: &Booted) -> Value {
+async fn until_node_ready(host: &SystemdHost) -> Value {
     until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] != "ready" {
-            return Err(format!("{nodes}; {}", host.run(&["journalctl", "-n50", "--no-pager"]).await.out));
+            return Err(format!("{nodes}; {}", host.run(&["journalctl", "-n50", "--no-pager"]).await.stdout));
         }
         host.get(&format!("/v1/node/{}", nodes[0]["ID"].as_str().unwrap())).await
     })
@@ -30,13 +30,13 @@ async fn ready(host: &Booted) -> Value {
 }
 
 /// Asserts that a job which needs root's drivers or another user does not run, and that the reason is reported.
-async fn refuses_what_needs_root(host: &Booted) {
+async fn assert_root_only_jobs_are_rejected(host: &SystemdHost) {
     let mut isolated = job("isolated", "batch", &[("t", "true")]);
     isolated["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
     register(host, &isolated).await;
     until("`job why` names the missing driver", || async {
-        let why = host.run(&["nomadctl", "job", "why", "isolated"]).await;
-        if why.out.contains("exec") { Ok(()) } else { Err(why) }
+        let explanation = host.run(&["nomadctl", "job", "why", "isolated"]).await;
+        if explanation.stdout.contains("exec") { Ok(()) } else { Err(explanation) }
     })
     .await;
     let mut root = job("root", "batch", &[("t", "true")]);
@@ -48,12 +48,12 @@ async fn refuses_what_needs_root(host: &Booted) {
 }
 
 #[test]
-fn an_ordinary_users_agent_runs_tasks_as_that_users_units() {
-    on_hosts(user_service);
+fn unprivileged_agent_runs_tasks_as_user_units() {
+    with_lab(user_service);
 }
 
 async fn user_service(lab: Lab) {
-    let host = Booted::boot(&lab, "host").await;
+    let host = SystemdHost::boot(&lab, "host").await;
     host.sh("useradd -m alice && loginctl enable-linger alice").await;
     until("the user's systemd runs", || async {
         let state = host.run(&["systemctl", "is-active", "user@$(id -u alice)"]).await;
@@ -71,7 +71,7 @@ async fn user_service(lab: Lab) {
         "cp /lab/own/agent.hcl .config/nomadd/; systemctl --user daemon-reload; systemctl --user start nomadd",
     )
     .await;
-    let node = ready(&host).await;
+    let node = until_node_ready(&host).await;
     assert_eq!(node["Attributes"]["nomadd.user"], "alice", "{node}");
     assert_eq!(node["Drivers"]["exec"]["HealthDescription"], "Driver must run as root");
 
@@ -84,88 +84,88 @@ async fn user_service(lab: Lab) {
     assert!(units.starts_with("mine.g.t.") && units.lines().count() == 1, "{units}");
     until("the task prints its user", || async {
         let output = host.run(&["nomadctl", "alloc", "logs", id]).await;
-        if output.out == "I am alice\n" { Ok(()) } else { Err(output) }
+        if output.stdout == "I am alice\n" { Ok(()) } else { Err(output) }
     })
     .await;
 
     // Its tasks survive a restart and a crash of the agent.
     as_user(&host, "systemctl --user restart nomadd").await;
-    ready(&host).await;
+    until_node_ready(&host).await;
     as_user(&host, "systemctl --user kill -s KILL --kill-whom=main nomadd").await;
     until_status(&host, "mine", "running").await;
     let signal =
         Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" })).unwrap();
-    until("the signal request succeeds", || async { host.ask::<Value>(signal.clone()).await }).await;
-    let ended = until_status(&host, "mine", "failed").await;
-    assert_eq!(event(&ended, "t", "Terminated")["Details"]["exit_code"], "3");
+    until("the signal request succeeds", || async { host.call::<Value>(signal.clone()).await }).await;
+    let failed = until_status(&host, "mine", "failed").await;
+    assert_eq!(event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
     until("the task's unit is removed", || async {
         let units = as_user(&host, list).await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
     .await;
 
-    refuses_what_needs_root(&host).await;
+    assert_root_only_jobs_are_rejected(&host).await;
     let doctor = host.run(&["runuser", "-u", "alice", "--", "nomadctl", "doctor"]).await;
-    assert!(doctor.out.contains("not root: an agent of this user runs raw_exec tasks as this user"), "{doctor:?}");
+    assert!(doctor.stdout.contains("not root: an agent of this user runs raw_exec tasks as this user"), "{doctor:?}");
 }
 
 #[test]
 fn without_a_service_manager_the_delegated_cgroup_is_used() {
-    on_hosts(delegated_cgroup);
+    with_lab(delegated_cgroup);
 }
 
 async fn delegated_cgroup(lab: Lab) {
-    let host = Booted::boot(&lab, "host").await;
+    let host = SystemdHost::boot(&lab, "host").await;
     host.sh("useradd -m alice").await;
     std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
     let run = "systemd-run --unit alices --uid alice -p Delegate=yes -p KillMode=process \
         /lab/bin/nomadd agent -config /lab/own/agent.hcl";
     host.sh(run).await;
-    let node = ready(&host).await;
+    let node = until_node_ready(&host).await;
     assert_eq!(node["Attributes"]["nomadd.user"], "alice", "{node}");
     register(&host, &job("mine", "service", &[("t", "sleep 1000 & exec sleep 1000")])).await;
     until_status(&host, "mine", "running").await;
     let find_cgroup = "find /sys/fs/cgroup -path '*/alices.service/nomad.slice/*.t' -type d";
     until("the task's processes are in their own cgroup", || async {
-        let found = host.sh(&format!("cat $({find_cgroup})/cgroup.procs")).await;
-        if found.lines().count() == 2 { Ok(()) } else { Err(found) }
+        let pids = host.sh(&format!("cat $({find_cgroup})/cgroup.procs")).await;
+        if pids.lines().count() == 2 { Ok(()) } else { Err(pids) }
     })
     .await;
-    let _: Value = host.ask(Request::delete("/v1/job/mine")).await.unwrap();
+    let _: Value = host.call(Request::delete("/v1/job/mine")).await.unwrap();
     until("both processes have exited and the cgroup is removed", || async {
-        let left = host.sh(&format!("{find_cgroup}; pgrep -u alice sleep; true")).await;
-        if left.is_empty() { Ok(()) } else { Err(left) }
+        let remaining = host.sh(&format!("{find_cgroup}; pgrep -u alice sleep; true")).await;
+        if remaining.is_empty() { Ok(()) } else { Err(remaining) }
     })
     .await;
 
     // A process that became root, as through sudo, is killed with the cgroup. Without a delegated cgroup the agent
     // cannot kill it.
-    leave_a_process_of_root(&host).await;
-    let left = host.sh("pgrep -u root -x sleep; true").await;
-    assert!(left.is_empty(), "{left}");
-    refuses_what_needs_root(&host).await;
+    leak_root_process(&host).await;
+    let remaining = host.sh("pgrep -u root -x sleep; true").await;
+    assert!(remaining.is_empty(), "{remaining}");
+    assert_root_only_jobs_are_rejected(&host).await;
 }
 
 /// Runs a task that exits while one of its processes, now root, keeps running. Returns the task's final event.
-async fn leave_a_process_of_root(host: &Booted) -> Value {
+async fn leak_root_process(host: &SystemdHost) -> Value {
     host.sh("cp /usr/bin/setpriv /usr/bin/become && chmod 4755 /usr/bin/become").await;
     let script =
         "become --reuid 0 --clear-groups sleep 1000 & until pgrep -u root -x sleep; do sleep 0.1; done; exit 3";
     register(host, &job("left", "batch", &[("t", script)])).await;
-    let ended = event(&until_status(host, "left", "failed").await, "t", "Terminated").clone();
-    assert_eq!(ended["Details"]["exit_code"], "3");
-    ended
+    let terminated = event(&until_status(host, "left", "failed").await, "t", "Terminated").clone();
+    assert_eq!(terminated["Details"]["exit_code"], "3");
+    terminated
 }
 
 #[test]
 fn without_a_cgroup_unkillable_processes_are_reported() {
-    on_hosts(|lab| async move {
-        let host = Booted::boot(&lab, "host").await;
+    with_lab(|lab| async move {
+        let host = SystemdHost::boot(&lab, "host").await;
         host.sh("useradd -m alice").await;
         std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
         host.sh("systemd-run --unit alices --uid alice /lab/bin/nomadd agent -config /lab/own/agent.hcl").await;
-        ready(&host).await;
-        let reported = leave_a_process_of_root(&host).await["DisplayMessage"].to_string();
+        until_node_ready(&host).await;
+        let reported = leak_root_process(&host).await["DisplayMessage"].to_string();
         assert!(reported.contains("processes of another user, which the agent is not permitted to kill"), "{reported}");
     });
 }

@@ -2,7 +2,7 @@
 //! timeouts. An agent restart affects no task, and an agent stop only those of a node that drains on shutdown.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use super::units;
 
 /// Each task records its start and exit in one file. The leader task takes longer to stop than the agent's unit allows,
 /// and waits until the test has inspected the node.
-const GROUP: &[(&str, &str, &str)] = &[
+const TASKS: &[(&str, &str, &str)] = &[
     (
         "server",
         "",
@@ -37,18 +37,18 @@ fn job() -> Value {
         "ID": "web", "Name": "web", "Type": "service", "Datacenters": ["*"],
         "TaskGroups": [{
             "Name": "g", "Count": 1, "EphemeralDisk": { "SizeMB": 10 },
-            "Tasks": GROUP.iter().map(task).collect::<Vec<_>>(),
+            "Tasks": TASKS.iter().map(task).collect::<Vec<_>>(),
         }],
     } })
 }
 
-fn recorded_lines(host: &Booted) -> Vec<String> {
+fn recorded_lines(host: &SystemdHost) -> Vec<String> {
     let text = std::fs::read_to_string(host.path("said")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Waits until tasks have recorded `count` lines, and returns all lines.
-async fn until_recorded(host: &Booted, count: usize) -> Vec<String> {
+async fn until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
     until("the tasks have recorded their lines", || async {
         let recorded_lines = recorded_lines(host);
         if recorded_lines.len() >= count { Ok(recorded_lines) } else { Err(recorded_lines) }
@@ -57,7 +57,7 @@ async fn until_recorded(host: &Booted, count: usize) -> Vec<String> {
 }
 
 /// Waits until the job's only allocation is running, and returns its ID.
-async fn runs(host: &Booted) -> String {
+async fn until_running(host: &SystemdHost) -> String {
     until("the job runs", || async {
         let stubs = host.get("/v1/job/web/allocations").await?;
         let running = |stub: &&Value| {
@@ -73,13 +73,13 @@ async fn runs(host: &Booted) -> String {
     .await
 }
 
-async fn shuts_down(lab: Lab, supervisor: &str, verb: &str) {
+async fn host_shutdown(lab: Lab, supervisor: &str, verb: &str) {
     let agent = format!(
         "server {{\n  enabled = true\n}}\n\
          client {{\n  enabled = true\n  supervisor = \"{supervisor}\"\n  max_kill_timeout = \"5m\"\n}}\n\
          plugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n"
     );
-    let host = Booted::boot(&lab, "host").await;
+    let host = SystemdHost::boot(&lab, "host").await;
     let directory = "/run/systemd/system/nomadd.service.d";
     let short_timeout = format!(
         "mkdir -p {directory} && printf '[Service]\\nTimeoutStopSec=10\\nStandardOutput=append:/lab/own/agent.log\\nStandardError=append:/lab/own/agent.log\\n' >{directory}/hurry.conf"
@@ -87,18 +87,18 @@ async fn shuts_down(lab: Lab, supervisor: &str, verb: &str) {
     host.sh(&short_timeout).await;
     host.start_agent(&agent).await;
     until("the job is registered", || async {
-        host.ask::<Value>(Request::put("/v1/jobs").json(&job()).unwrap()).await.map(drop)
+        host.call::<Value>(Request::put("/v1/jobs").json(&job()).unwrap()).await.map(drop)
     })
     .await;
-    let id = runs(&host).await;
+    let id = until_running(&host).await;
     until_recorded(&host, 2).await;
     host.sh(&format!("touch /lab/own/data/alloc/{id}/alloc/data/kept || find /lab/own/data >&2")).await;
 
     host.sh("systemctl restart nomadd").await;
-    assert_eq!(runs(&host).await, id);
-    let mut up = recorded_lines(&host);
-    up.sort();
-    assert_eq!(up, ["helper up", "server up"], "an agent restart does not affect its tasks");
+    assert_eq!(until_running(&host).await, id);
+    let mut started = recorded_lines(&host);
+    started.sort();
+    assert_eq!(started, ["helper up", "server up"], "an agent restart does not affect its tasks");
 
     host.sh(&format!("systemctl {verb}")).await;
     until("the node accepts no placements while its tasks stop", || async {
@@ -112,7 +112,7 @@ async fn shuts_down(lab: Lab, supervisor: &str, verb: &str) {
     assert_eq!(recorded_lines(&host)[2..], expected, "{}", host.sh("tail -n50 /lab/own/agent.log").await);
 
     host.start_agent(&agent).await;
-    assert_eq!(runs(&host).await, id, "the same allocation runs again");
+    assert_eq!(until_running(&host).await, id, "the same allocation runs again");
     host.sh(&format!("test -e /lab/own/data/alloc/{id}/alloc/data/kept")).await;
     let recorded_lines = until_recorded(&host, 8).await;
     assert!(
@@ -122,23 +122,23 @@ async fn shuts_down(lab: Lab, supervisor: &str, verb: &str) {
 }
 
 #[test]
-fn a_power_off_stops_units_in_order_and_the_next_boot_resumes_them() {
-    on_hosts(|lab| shuts_down(lab, "systemd", "poweroff"));
+fn poweroff_stops_units_in_order_and_next_boot_resumes_them() {
+    with_lab(|lab| host_shutdown(lab, "systemd", "poweroff"));
 }
 
 #[test]
 fn a_reboot_stops_direct_tasks_in_order_and_resumes_them() {
-    on_hosts(|lab| shuts_down(lab, "direct", "reboot"));
+    with_lab(|lab| host_shutdown(lab, "direct", "reboot"));
 }
 
 #[test]
-fn a_stop_of_the_service_drains_the_node_that_is_configured_so_and_a_restart_does_not() {
-    on_hosts(drains);
+fn drain_on_shutdown_drains_on_service_stop_but_not_on_restart() {
+    with_lab(drain_on_shutdown);
 }
 
-async fn drains(lab: Lab) {
+async fn drain_on_shutdown(lab: Lab) {
     let first = units::boot(&lab, units::AGENT).await;
-    let second = Booted::boot(&lab, "second").await;
+    let second = SystemdHost::boot(&lab, "second").await;
     let client = format!(
         "client {{\n  servers = [\"{}:4647\"]\n  drain_on_shutdown {{\n    deadline = \"5m\"\n  }}\n",
         first.address()
@@ -164,24 +164,28 @@ async fn drains(lab: Lab) {
     let no_delay = json!({ "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
     (body["Job"]["TaskGroups"][0]["Update"], body["Job"]["TaskGroups"][0]["Migrate"]) = (no_delay.clone(), no_delay);
     units::register(&first, &body).await;
-    let runs = |on_second: bool| {
+    let until_running_on = |on_second: bool| {
         let (first, node) = (&first, &node);
         until("the job runs on the expected node", move || async move {
-            let all = first.get("/v1/job/web/allocations").await?;
-            let is_placed = |one: &Value| {
-                one["ClientStatus"] == "running"
-                    && one["DeploymentStatus"]["Healthy"] == true
-                    && (one["NodeID"] == *node) == on_second
+            let allocations = first.get("/v1/job/web/allocations").await?;
+            let is_placed = |allocation: &Value| {
+                allocation["ClientStatus"] == "running"
+                    && allocation["DeploymentStatus"]["Healthy"] == true
+                    && (allocation["NodeID"] == *node) == on_second
             };
-            if all.as_array().into_iter().flatten().any(is_placed) { Ok(()) } else { Err(all.to_string()) }
+            if allocations.as_array().into_iter().flatten().any(is_placed) {
+                Ok(())
+            } else {
+                Err(allocations.to_string())
+            }
         })
     };
-    runs(true).await;
+    until_running_on(true).await;
     until_recorded(&second, 1).await;
     second.sh("systemctl restart nomadd").await;
-    runs(true).await;
+    until_running_on(true).await;
     assert_eq!(recorded_lines(&second), ["up"], "{}", second.agent_log().await);
     second.sh("systemctl stop nomadd").await;
     assert_eq!(recorded_lines(&second), ["up", "ended"], "{}", second.agent_log().await);
-    runs(false).await;
+    until_running_on(false).await;
 }

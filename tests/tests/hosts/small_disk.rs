@@ -2,7 +2,7 @@
 //! is freed.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::lab::{Host, Lab, on_hosts};
+use nomadd_tests::lab::{Host, Lab, with_lab};
 use nomadd_tests::until;
 
 const AGENT: &str = r#"data_dir = "/tmp/data"
@@ -18,7 +18,7 @@ client {
 
 #[test]
 fn a_full_disk_fails_only_the_affected_pulls_and_tasks() {
-    on_hosts(full);
+    with_lab(full_disk);
 }
 
 fn job(name: &str, image: &str, script: &str) -> String {
@@ -33,32 +33,32 @@ fn job(name: &str, image: &str, script: &str) -> String {
 /// Runs a job to completion and returns its `alloc status`.
 async fn run_to_completion(host: &Host, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
-    host.file(&file, text);
+    host.write_file(&file, text);
     until("the job is registered", || async {
         let output = host.ctl(&["job", "run", "-detach", &file]).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
     until(&format!("{name} is terminal"), || async {
-        let all = host.get(&format!("/v1/job/{name}/allocations")).await?;
-        let status = all[0]["ClientStatus"].as_str().unwrap_or_default();
+        let allocations = host.get(&format!("/v1/job/{name}/allocations")).await?;
+        let status = allocations[0]["ClientStatus"].as_str().unwrap_or_default();
         if !matches!(status, "complete" | "failed") {
-            return Err(format!("{all}"));
+            return Err(format!("{allocations}"));
         }
-        Ok(host.ctl(&["alloc", "status", all[0]["ID"].as_str().unwrap_or_default()]).await.ok())
+        Ok(host.ctl(&["alloc", "status", allocations[0]["ID"].as_str().unwrap_or_default()]).await.expect_ok())
     })
     .await
 }
 
-async fn full(lab: Lab) {
-    let host = lab.host("one");
-    let registry = Registry::start_in(host.network()).await;
+async fn full_disk(lab: Lab) {
+    let host = lab.add_host("one");
+    let registry = Registry::start_in(host.netns_path()).await;
     let small = registry.push("small:1", "", &[]);
     let large = registry.push("large:1", "head -c 40000000 /dev/urandom > large", &[]);
     // The image store keeps 256 MB free. The disk is a tmpfs, so what a task writes to it counts as the task's memory.
-    host.disk("/tmp/small", 280);
-    host.file("agent.hcl", AGENT);
-    host.start("agent", "-config=/tmp/agent.hcl");
+    host.mount_tmpfs("/tmp/small", 280);
+    host.write_file("agent.hcl", AGENT);
+    host.start_agent("agent", "-config=/tmp/agent.hcl");
 
     let alloc_status = run_to_completion(&host, "large", &job("large", &large, "true")).await;
     assert!(alloc_status.contains("the disk of the image store is full"), "{alloc_status}");
@@ -68,7 +68,7 @@ async fn full(lab: Lab) {
     assert!(alloc_status.contains("Exit Code: 0"), "{alloc_status}");
     let id = host.get("/v1/job/fills/allocations").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     let errors = host.ctl(&["alloc", "logs", "-stderr", &id]).await;
-    let logs = host.ctl(&["alloc", "logs", &id]).await.ok();
+    let logs = host.ctl(&["alloc", "logs", &id]).await.expect_ok();
     assert!(logs.contains("there is room"), "{logs} {errors:?}");
     // A task that leaves the disk full blocks others only until it is collected.
     let alloc_status =
@@ -77,8 +77,8 @@ async fn full(lab: Lab) {
         alloc_status.contains("Exit Code: 3") && alloc_status.contains("the disk of the allocation directory is full"),
         "{alloc_status}"
     );
-    host.ctl(&["job", "stop", "-purge", "leaves"]).await.ok();
-    host.ctl(&["system", "gc"]).await.ok();
+    host.ctl(&["job", "stop", "-purge", "leaves"]).await.expect_ok();
+    host.ctl(&["system", "gc"]).await.expect_ok();
     until("the allocation's files are removed", || async {
         let used = host.sh("df --output=pcent /tmp/small | tail -1");
         if used.trim().trim_end_matches('%').parse::<u32>().unwrap() < 50 { Ok(()) } else { Err(used) }

@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use nomadd_api::Request;
 use nomadd_tests::image::Registry;
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
-use nomadd_tests::wait::until_within;
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
+use nomadd_tests::wait::until_with_timeout;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
 use super::units::{boot, job, register, until_status};
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const TASKS: usize = 200;
 /// The pipe that each task writes a byte to when it runs.
-const STARTED: &str = "/lab/own/pipe/started";
+const STARTED_PIPE: &str = "/lab/own/pipe/started";
 
 /// Capacity for many tasks on any machine. `/lab/own/cni` precedes the real directories of CNI plugins.
 const AGENT: &str = r#"server {
@@ -45,7 +45,7 @@ plugin "docker" {
 "#;
 
 /// Wraps the plugin of the same name, and records its run time in nanoseconds.
-const TIMED: &str = r#"#!/bin/sh
+const TIMING_WRAPPER: &str = r#"#!/bin/sh
 export PATH=/opt/cni/bin:/usr/libexec/cni:/usr/lib/cni:$PATH
 begun=$(date +%s%N)
 "${0##*/}" "$@"
@@ -57,32 +57,32 @@ exit $code
 #[test]
 #[ignore = "a measurement for an idle machine"]
 fn measured_tasks() {
-    on_hosts(tasks);
+    with_lab(measure_tasks);
 }
 
-async fn tasks(lab: Lab) {
+async fn measure_tasks(lab: Lab) {
     let host = boot(&lab, AGENT).await;
-    std::fs::write(host.path("timed"), TIMED).unwrap();
+    std::fs::write(host.path("timed"), TIMING_WRAPPER).unwrap();
     let install = "for name in bridge firewall portmap; do install -m 755 /lab/own/timed /lab/own/cni/$name; done";
-    host.sh(&format!("mkdir /lab/own/cni /lab/own/pipe && mkfifo -m 666 {STARTED} && {install}")).await;
-    let registry = Registry::start_in(host.network()).await;
+    host.sh(&format!("mkdir /lab/own/cni /lab/own/pipe && mkfifo -m 666 {STARTED_PIPE} && {install}")).await;
+    let registry = Registry::start_in(host.netns_path()).await;
     let image = registry.push("idle:1", "", &[]);
 
-    one_by_one(&host, "unit", None, "host").await;
-    one_by_one(&host, "container, image present, network of the host", Some(&image), "host").await;
-    one_by_one(&host, "container, image present, bridge", Some(&image), "bridge").await;
-    at_once(&host, "units", None).await;
-    at_once(&host, "containers", Some(&image)).await;
+    measure_start_latency(&host, "unit", None, "host").await;
+    measure_start_latency(&host, "container, image present, network of the host", Some(&image), "host").await;
+    measure_start_latency(&host, "container, image present, bridge", Some(&image), "bridge").await;
+    measure_concurrent_starts(&host, "units", None).await;
+    measure_concurrent_starts(&host, "containers", Some(&image)).await;
 }
 
 #[test]
 #[ignore = "a measurement for an idle machine"]
 fn measured_logs() {
-    on_hosts(logs);
+    with_lab(measure_logs);
 }
 
 /// Prints one row: the median of the samples, and the goal (NaN for none).
-pub fn row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f64) {
+pub fn print_row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f64) {
     samples.sort_by(f64::total_cmp);
     let value = samples[samples.len() / 2];
     let row = json!({ "name": name, "unit": unit, "better": better, "samples": samples, "value": value, "goal": goal });
@@ -90,8 +90,8 @@ pub fn row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f6
 }
 
 /// A job of shells that report their start and keep running, as units or as containers of an image.
-fn shells(id: &str, count: usize, image: Option<&str>, network: &str) -> Value {
-    let mut body = job(id, "service", &[("t", &*format!("echo >{STARTED}; exec sleep 100000"))]);
+fn shell_job(id: &str, count: usize, image: Option<&str>, network: &str) -> Value {
+    let mut body = job(id, "service", &[("t", &*format!("echo >{STARTED_PIPE}; exec sleep 100000"))]);
     let group = &mut body["Job"]["TaskGroups"][0];
     (group["Count"], group["Networks"]) = (json!(count), json!([{ "Mode": network }]));
     if let Some(image) = image {
@@ -104,34 +104,34 @@ fn shells(id: &str, count: usize, image: Option<&str>, network: &str) -> Value {
 }
 
 /// Seconds from PUT until `count` tasks have reported their start.
-async fn seconds_to_start(host: &Booted, body: &Value, count: usize) -> f64 {
+async fn seconds_to_start(host: &SystemdHost, body: &Value, count: usize) -> f64 {
     let path = host.path("pipe/started");
     let mut pipe = pipe::OpenOptions::new().read_write(true).open_receiver(path).unwrap();
     let started_at = Instant::now();
     register(host, body).await;
     let mut bytes = vec![0; count];
-    tokio::time::timeout(LIMIT, pipe.read_exact(&mut bytes)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, pipe.read_exact(&mut bytes)).await.unwrap().unwrap();
     started_at.elapsed().as_secs_f64()
 }
 
 /// Purges a job, and waits until all its units are removed.
-async fn purge(host: &Booted, id: &str) {
-    let _answer: Value = host.ask(Request::delete(format!("/v1/job/{id}")).query("purge", true)).await.unwrap();
-    until_within(LIMIT, "all units are removed", || async {
-        let left = host.units().await.len();
-        if left == 0 { Ok(()) } else { Err(left) }
+async fn purge(host: &SystemdHost, id: &str) {
+    let _response: Value = host.call(Request::delete(format!("/v1/job/{id}")).query("purge", true)).await.unwrap();
+    until_with_timeout(TIMEOUT, "all units are removed", || async {
+        let remaining = host.task_units().await.len();
+        if remaining == 0 { Ok(()) } else { Err(remaining) }
     })
     .await;
 }
 
-async fn one_by_one(host: &Booted, what: &str, image: Option<&str>, network: &str) {
+async fn measure_start_latency(host: &SystemdHost, label: &str, image: Option<&str>, network: &str) {
     // The first jobs wait for driver fingerprinting and for the image pull.
     const WARM_UP_JOBS: usize = 5;
     const JOBS: usize = 30;
     let mut durations = Vec::new();
     for number in 0..WARM_UP_JOBS + JOBS {
         let id = format!("one-{number}");
-        durations.push(seconds_to_start(host, &shells(&id, 1, image, network), 1).await * 1e3);
+        durations.push(seconds_to_start(host, &shell_job(&id, 1, image, network), 1).await * 1e3);
         purge(host, &id).await;
     }
     let goal = match (image, network) {
@@ -143,26 +143,27 @@ async fn one_by_one(host: &Booted, what: &str, image: Option<&str>, network: &st
         }
         (Some(_), _) => 150.0,
     };
-    let name = format!("PUT /v1/jobs to the task's process running, p50: {what}");
-    row(&name, "ms", "lower", durations.split_off(WARM_UP_JOBS), goal);
+    let name = format!("PUT /v1/jobs to the task's process running, p50: {label}");
+    print_row(&name, "ms", "lower", durations.split_off(WARM_UP_JOBS), goal);
 }
 
 /// How long the agent idles before its memory is sampled.
 const IDLE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Proportional memory of processes in MB: total (`Pss`) or anonymous (`Pss_Anon`).
-async fn memory(host: &Booted, pids: &str, kind: &str) -> f64 {
+async fn memory_mb(host: &SystemdHost, pids: &str, kind: &str) -> f64 {
     let files: Vec<String> = pids.split_whitespace().map(|pid| format!("/proc/{pid}/smaps_rollup")).collect();
     let sum = format!("awk '/^{kind}:/ {{ all += $2 }} END {{ print all * 1024 / 1e6 }}' {}", files.join(" "));
     host.sh(&sum).await.trim().parse().unwrap()
 }
 
-async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
-    let [mut starts, mut adoptions, mut agents, mut heaps, mut helpers] = [const { Vec::new() }; 5];
+async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Option<&str>) {
+    let [mut start_rates, mut adoption_times, mut agent_memory, mut agent_anon_memory, mut executor_memory] =
+        [const { Vec::new() }; 5];
     for _ in 0..3 {
-        let seconds = seconds_to_start(host, &shells("many", TASKS, image, "host"), TASKS).await;
-        starts.push(TASKS as f64 / seconds);
-        let ids = until_within(LIMIT, "all allocations are running", || async {
+        let seconds = seconds_to_start(host, &shell_job("many", TASKS, image, "host"), TASKS).await;
+        start_rates.push(TASKS as f64 / seconds);
+        let ids = until_with_timeout(TIMEOUT, "all allocations are running", || async {
             let stubs = host.get("/v1/job/many/allocations").await?;
             let running = stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running");
             let ids: Vec<String> = running.filter_map(|stub| Some(stub["ID"].as_str()?.to_owned())).collect();
@@ -171,17 +172,17 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
         .await;
         // Memory that only the starts needed is released by then.
         tokio::time::sleep(IDLE_PERIOD).await;
-        let agent = host.property("nomadd", "MainPID").await;
-        agents.push(memory(host, &agent, "Pss").await);
-        heaps.push(memory(host, &agent, "Pss_Anon").await);
+        let agent = host.unit_property("nomadd", "MainPID").await;
+        agent_memory.push(memory_mb(host, &agent, "Pss").await);
+        agent_anon_memory.push(memory_mb(host, &agent, "Pss_Anon").await);
         let executors = host.sh("systemctl show --value -p MainPID '*.*.*.*.*.service'").await;
-        helpers.push(memory(host, &executors, "Pss").await / TASKS as f64);
+        executor_memory.push(memory_mb(host, &executors, "Pss").await / TASKS as f64);
 
         let before = host.sh("pgrep -x sleep").await;
         let started_at = Instant::now();
         host.sh("systemctl restart nomadd").await;
         for id in &ids {
-            until_within(LIMIT, "the task is adopted", || async {
+            until_with_timeout(TIMEOUT, "the task is adopted", || async {
                 // Only an adopted task has statistics.
                 let stats = host.get(&format!("/v1/client/allocation/{id}/stats")).await?;
                 let adopted = stats["Tasks"].as_object().is_some_and(|tasks| tasks.len() == 1);
@@ -189,26 +190,26 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
             })
             .await;
         }
-        adoptions.push(started_at.elapsed().as_secs_f64());
+        adoption_times.push(started_at.elapsed().as_secs_f64());
         assert_eq!(host.sh("pgrep -x sleep").await, before, "a task was restarted");
         purge(host, "many").await;
     }
-    let (rate, helper) = if image.is_some() { (25.0, 2.0) } else { (80.0, 1.0) };
-    row(&format!("{TASKS} {what} started, PUT to the last process"), "1/s", "higher", starts, rate);
-    row(&format!("{TASKS} {what}, systemctl restart to all adopted"), "s", "lower", adoptions, 1.0);
-    row(&format!("{TASKS} {what}: memory per executor"), "MB", "lower", helpers, helper);
-    row(&format!("{TASKS} {what}: memory of the agent"), "MB", "lower", agents, 60.0);
-    row(&format!("{TASKS} {what}: anonymous memory of the agent"), "MB", "lower", heaps, f64::NAN);
+    let (rate_goal, executor_memory_goal) = if image.is_some() { (25.0, 2.0) } else { (80.0, 1.0) };
+    print_row(&format!("{TASKS} {label} started, PUT to the last process"), "1/s", "higher", start_rates, rate_goal);
+    print_row(&format!("{TASKS} {label}, systemctl restart to all adopted"), "s", "lower", adoption_times, 1.0);
+    print_row(&format!("{TASKS} {label}: memory per executor"), "MB", "lower", executor_memory, executor_memory_goal);
+    print_row(&format!("{TASKS} {label}: memory of the agent"), "MB", "lower", agent_memory, 60.0);
+    print_row(&format!("{TASKS} {label}: anonymous memory of the agent"), "MB", "lower", agent_anon_memory, f64::NAN);
 }
 
-async fn logs(lab: Lab) {
+async fn measure_logs(lab: Lab) {
     let host = boot(&lab, AGENT).await;
-    host.sh(&format!("mkdir /lab/own/pipe && mkfifo -m 666 {STARTED}")).await;
+    host.sh(&format!("mkdir /lab/own/pipe && mkfifo -m 666 {STARTED_PIPE}")).await;
     for (id, script, amount, unit, goal) in [
         ("lines", "seq 1 10000000", 10_000_000.0, "lines/s", 100_000.0),
         ("bytes", "head -c 4000000000 /dev/zero", 4000.0, "MB/s", 200.0),
     ] {
-        let mut body = job(id, "batch", &[("t", &*format!("{script}; echo >{STARTED}"))]);
+        let mut body = job(id, "batch", &[("t", &*format!("{script}; echo >{STARTED_PIPE}"))]);
         let group = &mut body["Job"]["TaskGroups"][0];
         group["EphemeralDisk"]["SizeMB"] = json!(200);
         let task = &mut group["Tasks"][0];
@@ -218,7 +219,7 @@ async fn logs(lab: Lab) {
         let speed = amount / seconds_to_start(&host, &body, 1).await;
         let events = until_status(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
         assert!(!events.contains("could not be written"), "{events}");
-        row(&format!("task log to files and journal: {id}"), unit, "higher", vec![speed], goal);
+        print_row(&format!("task log to files and journal: {id}"), unit, "higher", vec![speed], goal);
     }
     // For comparison, journald's own rate on a unit's output, with a task's number of fields and with none.
     let fields = ["NAMESPACE", "JOB_ID", "GROUP", "TASK", "ALLOC_ID", "NODE_ID"];
@@ -227,14 +228,22 @@ async fn logs(lab: Lab) {
         let unit = format!("-p LogRateLimitIntervalSec=0 -p SyslogIdentifier={name} {fields}");
         host.sh(&format!("systemd-run --quiet --wait {unit} sh -c 'seq 300000; sleep 1'")).await;
     }
-    for (what, journal_match, goal) in [
+    for (label, journal_match, goal) in [
         ("lines of a task arriving in the journal", "NOMAD_JOB_ID=lines SYSLOG_IDENTIFIER=t", 50_000.0),
-        ("lines of a systemd service with the same fields arriving in the journal", "SYSLOG_IDENTIFIER=named", f64::NAN),
-        ("lines of a systemd service without extra fields arriving in the journal", "SYSLOG_IDENTIFIER=plain", f64::NAN),
+        (
+            "lines of a systemd service with the same fields arriving in the journal",
+            "SYSLOG_IDENTIFIER=named",
+            f64::NAN,
+        ),
+        (
+            "lines of a systemd service without extra fields arriving in the journal",
+            "SYSLOG_IDENTIFIER=plain",
+            f64::NAN,
+        ),
     ] {
         let rate = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
         let journal = format!("journalctl --sync && journalctl -q -o short-unix {journal_match}");
-        let arrived = host.sh(&format!("{journal} | {rate}")).await.trim().parse().unwrap();
-        row(what, "lines/s", "higher", vec![arrived], goal);
+        let arrival_rate = host.sh(&format!("{journal} | {rate}")).await.trim().parse().unwrap();
+        print_row(label, "lines/s", "higher", vec![arrival_rate], goal);
     }
 }

@@ -1,15 +1,15 @@
 //! A cluster with mutual TLS and encrypted gossip rejects untrusted peers, and the error names the setting to change.
 
-use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
+use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
 use nomadd_tests::until;
 
 #[test]
 fn untrusted_peers_are_rejected_with_the_setting_to_fix() {
-    on_hosts(untrusted_peers);
+    with_lab(untrusted_peers);
 }
 
 /// Creates an expired certificate of the cluster's CA, which nomadctl cannot do.
-const EXPIRED: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shared/expired && \
+const CREATE_EXPIRED_CERT: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shared/expired && \
     printf 'subjectAltName=DNS:client.global.nomad\\nextendedKeyUsage=clientAuth,serverAuth\\n' >names && \
     openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=client.global.nomad \
       -keyout global-client-nomad-key.pem -out request && \
@@ -17,29 +17,29 @@ const EXPIRED: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shared/expired &
       -extfile names -out global-client-nomad.pem && \
     while openssl x509 -checkend -1 -noout -in global-client-nomad.pem; do sleep 0.1; done) >/dev/null 2>&1";
 
-/// The `tls` block with files from a directory that all hosts share.
-fn tls(ca: &str, directory: &str, role: &str) -> String {
+/// The `tls_block` block with files from a directory that all hosts share.
+fn tls_block(ca: &str, directory: &str, role: &str) -> String {
     format!(
         "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"/tmp/shared/{ca}/nomad-agent-ca.pem\"\n  cert_file = \"/tmp/shared/{directory}/global-{role}-nomad.pem\"\n  key_file = \"/tmp/shared/{directory}/global-{role}-nomad-key.pem\"\n}}\n"
     )
 }
 
-fn client(name: &str, tls: &str) -> String {
-    format!("name = \"{name}\"\n{CLIENT}{tls}client {{\n  enabled = true\n  servers = [\"10.77.0.1\"]\n}}\n")
+fn client_config(name: &str, tls: &str) -> String {
+    format!("name = \"{name}\"\n{CLIENT_CONFIG}{tls}client {{\n  enabled = true\n  servers = [\"10.77.0.1\"]\n}}\n")
 }
 
-fn start(lab: &Lab, name: &str, configuration: &str) -> Host {
-    let host = lab.host(name);
-    host.file("agent.hcl", configuration);
-    host.start("agent", "-config=/tmp/agent.hcl");
+fn start_agent(lab: &Lab, name: &str, configuration: &str) -> Host {
+    let host = lab.add_host(name);
+    host.write_file("agent.hcl", configuration);
+    host.start_agent("agent", "-config=/tmp/agent.hcl");
     host
 }
 
 /// Waits until the host's agent has logged a line that contains all these fragments.
-async fn until_logged(host: &Host, words: &[&str]) {
-    until(&format!("{} logs {words:?}", host.name()), || async {
+async fn until_logged(host: &Host, fragments: &[&str]) {
+    until(&format!("{} logs {fragments:?}", host.name()), || async {
         let log = host.log("agent");
-        let is_logged = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        let is_logged = log.lines().any(|line| fragments.iter().all(|fragment| line.contains(fragment)));
         if is_logged { Ok(()) } else { Err(log) }
     })
     .await;
@@ -47,45 +47,45 @@ async fn until_logged(host: &Host, words: &[&str]) {
 
 async fn untrusted_peers(lab: Lab) {
     // The first host gets 10.77.0.1, and creates the certificates before its server starts.
-    let first = lab.host("s1");
-    let make = |directory: &str, command: &str| {
+    let first = lab.add_host("s1");
+    let ctl_in = |directory: &str, command: &str| {
         first
             .sh(&format!("mkdir -p /tmp/shared/{directory} && (cd /tmp/shared/{directory} && nomadctl {command} 2>&1)"))
     };
-    make("ca", "tls ca create");
-    make("ca", "tls cert create -server");
-    make("ca", "tls cert create -client");
-    first.sh(EXPIRED);
-    make("foreign", "tls ca create");
-    make("foreign", "tls cert create -client");
-    let key = make("ca", "operator gossip keyring generate");
+    ctl_in("ca", "tls ca create");
+    ctl_in("ca", "tls cert create -server");
+    ctl_in("ca", "tls cert create -client");
+    first.sh(CREATE_EXPIRED_CERT);
+    ctl_in("foreign", "tls ca create");
+    ctl_in("foreign", "tls cert create -client");
+    let key = ctl_in("ca", "operator gossip keyring generate");
     let encrypt = |key: &str| format!("  encrypt = \"{}\"\n", key.trim());
-    let secure = tls("ca", "ca", "server");
-    first.file("agent.hcl", &server_text("s1", 1, &encrypt(&key), &secure));
-    first.start("agent", "-config=/tmp/agent.hcl");
-    let _client = start(&lab, "c1", &client("c1", &tls("ca", "ca", "client")));
-    let nodes = || async {
+    let server_tls = tls_block("ca", "ca", "server");
+    first.write_file("agent.hcl", &server_config("s1", 1, &encrypt(&key), &server_tls));
+    first.start_agent("agent", "-config=/tmp/agent.hcl");
+    let _client = start_agent(&lab, "c1", &client_config("c1", &tls_block("ca", "ca", "client")));
+    let node_count = || async {
         let listed = first.get("/v1/nodes").await?;
         Ok::<_, String>(listed.as_array().map_or(0, Vec::len))
     };
     until("the client with a valid certificate is registered", || async {
-        match nodes().await {
+        match node_count().await {
             Ok(1) => Ok(()),
-            other => Err(format!("{other:?} {}", first.log("agent"))),
+            other_key => Err(format!("{other_key:?} {}", first.log("agent"))),
         }
     })
     .await;
 
-    let expired = start(&lab, "c2", &client("c2", &tls("ca", "expired", "client")));
-    let foreign = start(&lab, "c3", &client("c3", &tls("ca", "foreign", "client")));
-    let no_tls = start(&lab, "c4", &client("c4", ""));
+    let expired = start_agent(&lab, "c2", &client_config("c2", &tls_block("ca", "expired", "client")));
+    let foreign = start_agent(&lab, "c3", &client_config("c3", &tls_block("ca", "foreign", "client")));
+    let no_tls = start_agent(&lab, "c4", &client_config("c4", ""));
     until_logged(&expired, &["expired", "tls.cert_file"]).await;
     until_logged(&foreign, &["another CA", "tls.ca_file"]).await;
     until_logged(&no_tls, &["tls { rpc = true }"]).await;
-    assert_eq!(nodes().await, Ok(1), "an untrusted client registered");
+    assert_eq!(node_count().await, Ok(1), "an untrusted client registered");
 
     // A server with the gossip key and a client certificate joins gossip but not Raft.
-    let impostor = start(&lab, "s7", &server_text("s7", 0, &encrypt(&key), &tls("ca", "ca", "client")));
+    let impostor = start_agent(&lab, "s7", &server_config("s7", 0, &encrypt(&key), &tls_block("ca", "ca", "client")));
     until("the agent responds", || impostor.get("/v1/agent/self")).await;
     impostor.join_with_retry("10.77.0.1").await;
     until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
@@ -94,30 +94,30 @@ async fn untrusted_peers(lab: Lab) {
 
     // Servers with a different gossip key, and without one.
     let dropped = || async {
-        let shown = first.ctl(&["agent-info"]).await.ok();
-        nomadd_tests::ctl::value(&shown, "packets_dropped").parse::<u64>().unwrap()
+        let agent_info = first.ctl(&["agent-info"]).await.expect_ok();
+        nomadd_tests::ctl::parse_value(&agent_info, "packets_dropped").parse::<u64>().unwrap()
     };
     let before = dropped().await;
-    let other = make("ca", "operator gossip keyring generate");
-    let wrong_key = start(&lab, "s8", &server_text("s8", 0, &encrypt(&other), &secure));
-    let no_key = start(&lab, "s9", &server_text("s9", 0, "", &secure));
+    let other_key = ctl_in("ca", "operator gossip keyring generate");
+    let wrong_key = start_agent(&lab, "s8", &server_config("s8", 0, &encrypt(&other_key), &server_tls));
+    let no_key = start_agent(&lab, "s9", &server_config("s9", 0, "", &server_tls));
     for (outsider, message) in [(&wrong_key, "`encrypt`"), (&no_key, "set `encrypt`")] {
         until("the agent responds", || outsider.get("/v1/agent/self")).await;
         outsider.until_join_fails("10.77.0.1", message).await;
     }
     until("undecryptable packets are counted", || async {
-        let now = dropped().await;
-        if now > before { Ok(()) } else { Err(now) }
+        let count = dropped().await;
+        if count > before { Ok(()) } else { Err(count) }
     })
     .await;
 
     // A server with the right key and certificate is admitted, and the key is rotated while both run.
-    let second = start(&lab, "s2", &server_text("s2", 0, &encrypt(&key), &secure));
+    let second = start_agent(&lab, "s2", &server_config("s2", 0, &encrypt(&key), &server_tls));
     until("the agent responds", || second.get("/v1/agent/self")).await;
     second.join_with_retry("10.77.0.1").await;
     until("s2 becomes a Raft peer", || async {
         let peers = first.get("/v1/operator/raft/configuration").await?;
-        let is_peer = peers["Servers"].as_array().into_iter().flatten().any(|one| one["Node"] == "s2.global");
+        let is_peer = peers["Servers"].as_array().into_iter().flatten().any(|member| member["Node"] == "s2.global");
         if is_peer { Ok(()) } else { Err(peers.to_string()) }
     })
     .await;
@@ -125,11 +125,11 @@ async fn untrusted_peers(lab: Lab) {
     until("the impostor is marked as failed", || async {
         let members = first.get("/v1/agent/members").await?;
         let members = members["Members"].as_array().unwrap();
-        let gone = members.iter().any(|one| one["Name"] == "s7.global" && one["Status"] == "failed");
-        if gone { Ok(()) } else { Err(format!("{members:?}")) }
+        let has_failed = members.iter().any(|member| member["Name"] == "s7.global" && member["Status"] == "failed");
+        if has_failed { Ok(()) } else { Err(format!("{members:?}")) }
     })
     .await;
-    for (operation, key) in [("install", &other), ("use", &other), ("remove", &key)] {
+    for (operation, key) in [("install", &other_key), ("use", &other_key), ("remove", &key)] {
         // Retry if a member was slow to respond.
         until("the keyring is changed", || async {
             let output = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
@@ -137,8 +137,8 @@ async fn untrusted_peers(lab: Lab) {
         })
         .await;
     }
-    let keys = second.ctl(&["operator", "gossip", "keyring", "list"]).await.ok();
-    assert!(keys.contains(other.trim()) && !keys.contains(key.trim()), "{keys}");
+    let keys = second.ctl(&["operator", "gossip", "keyring", "list"]).await.expect_ok();
+    assert!(keys.contains(other_key.trim()) && !keys.contains(key.trim()), "{keys}");
     // The previously rejected server now has the key.
     wrong_key.join_with_retry("10.77.0.1").await;
 }

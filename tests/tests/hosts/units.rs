@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
@@ -33,13 +33,15 @@ pub fn job(id: &str, kind: &str, tasks: &[(&str, &str)]) -> Value {
 }
 
 /// Percent-encodes a URL path segment.
-fn escaped(text: &str) -> String {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
-    text.bytes().map(|byte| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+fn percent_encode(text: &str) -> String {
+    let is_unreserved = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
+    text.bytes()
+        .map(|byte| if is_unreserved(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
-pub async fn boot(lab: &Lab, agent: &str) -> Booted {
-    let host = Booted::boot(lab, "host").await;
+pub async fn boot(lab: &Lab, agent: &str) -> SystemdHost {
+    let host = SystemdHost::boot(lab, "host").await;
     host.start_agent(agent).await;
     until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
@@ -49,15 +51,15 @@ pub async fn boot(lab: &Lab, agent: &str) -> Booted {
     host
 }
 
-pub async fn register(host: &Booted, job: &Value) {
-    let response: Value = host.ask(Request::put("/v1/jobs").json(job).unwrap()).await.unwrap();
+pub async fn register(host: &SystemdHost, job: &Value) {
+    let response: Value = host.call(Request::put("/v1/jobs").json(job).unwrap()).await.unwrap();
     assert!(response["EvalID"].as_str().is_some_and(|id| !id.is_empty()), "{response}");
 }
 
 /// Waits until the only allocation of a job has this status, and returns it.
-pub async fn until_status(host: &Booted, id: &str, status: &str) -> Value {
+pub async fn until_status(host: &SystemdHost, id: &str, status: &str) -> Value {
     until(&format!("{id} is {status}"), || async {
-        let stubs = host.get(&format!("/v1/job/{}/allocations", escaped(id))).await?;
+        let stubs = host.get(&format!("/v1/job/{}/allocations", percent_encode(id))).await?;
         match stubs.as_array().and_then(|stubs| stubs.iter().find(|stub| stub["ClientStatus"] == status)) {
             Some(stub) => Ok(stub.clone()),
             None => Err(format!("{stubs}; {}", host.agent_log().await)),
@@ -73,18 +75,18 @@ pub fn event<'a>(allocation: &'a Value, task: &str, kind: &str) -> &'a Value {
 }
 
 /// The first twelve digits of an allocation's id.
-fn short(allocation: &Value) -> String {
+fn short_id(allocation: &Value) -> String {
     allocation["ID"].as_str().unwrap().chars().filter(char::is_ascii_alphanumeric).take(12).collect()
 }
 
 /// Waits until a task has exactly one unit, and returns its name. An allocation is running as soon as one of its tasks
 /// is.
-pub async fn unit_of(host: &Booted, allocation: &Value, task: &str) -> String {
-    let short = short(allocation);
+pub async fn until_unit(host: &SystemdHost, allocation: &Value, task: &str) -> String {
+    let short = short_id(allocation);
     until("a task has its unit", || async {
         let mut found = Vec::new();
-        for unit in host.units().await {
-            let fields = host.property(&unit, "LogExtraFields").await;
+        for unit in host.task_units().await {
+            let fields = host.unit_property(&unit, "LogExtraFields").await;
             if unit.contains(&short) && fields.split(' ').any(|field| field == format!("NOMAD_TASK={task}")) {
                 found.push(unit);
             }
@@ -99,30 +101,30 @@ pub async fn unit_of(host: &Booted, allocation: &Value, task: &str) -> String {
 
 #[test]
 fn a_task_is_a_unit_with_its_limits_and_its_exit_is_reported() {
-    on_hosts(limits_and_ends);
+    with_lab(limits_and_exits);
 }
 
-async fn limits_and_ends(lab: Lab) {
+async fn limits_and_exits(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("web", "service", &[("server", "exec sleep 100000")])).await;
     let allocation = until_status(&host, "web", "running").await;
-    let unit = unit_of(&host, &allocation, "server").await;
-    assert_eq!(unit, format!("web.g.server.{}.0.service", short(&allocation)));
-    let slice = format!("nomad-{}.slice", short(&allocation));
-    assert_eq!(host.property(&unit, "Slice").await, slice);
+    let unit = until_unit(&host, &allocation, "server").await;
+    assert_eq!(unit, format!("web.g.server.{}.0.service", short_id(&allocation)));
+    let slice = format!("nomad-{}.slice", short_id(&allocation));
+    assert_eq!(host.unit_property(&unit, "Slice").await, slice);
     // The slice's weight follows its tasks' CPU: 1024 MHz is a weight of 100.
-    assert_eq!(host.property(&slice, "CPUWeight").await, "4");
-    assert_eq!(host.property(&unit, "MemoryMax").await, (32 << 20).to_string());
-    let description = host.property(&unit, "Description").await;
+    assert_eq!(host.unit_property(&slice, "CPUWeight").await, "4");
+    assert_eq!(host.unit_property(&unit, "MemoryMax").await, (32 << 20).to_string());
+    let description = host.unit_property(&unit, "Description").await;
     assert!(description.contains("task server of web.g") && description.contains(allocation["ID"].as_str().unwrap()));
     // The limits as the kernel reports them for the process.
-    let path = host.property(&unit, "ControlGroup").await;
+    let path = host.unit_property(&unit, "ControlGroup").await;
     let limit = format!(
         "cat /sys/fs/cgroup/memory{path}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{path}/memory.max"
     );
     assert_eq!(host.sh(&limit).await.trim(), (32 << 20).to_string());
-    let first = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
-    let check = format!("pid={first}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
+    let first_pid = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
+    let check = format!("pid={first_pid}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
     let line = until("the shell has exec'd the command", || async {
         let line = host.sh(&check).await;
         if line.starts_with("sleep 100000") { Ok(line) } else { Err(line) }
@@ -131,18 +133,21 @@ async fn limits_and_ends(lab: Lab) {
     let memory = line.lines().find(|line| line.contains(":memory:")).map_or(&*line, |line| line);
     assert!(memory.contains(&unit), "the task is not in its unit: {line}");
     // Neither the command nor the environment is in the unit.
-    let shown = host.sh(&format!("systemctl show {unit}; systemctl cat {unit}")).await;
-    assert!(!shown.contains("sleep 100000") && !shown.contains("NOMAD_ALLOC_DIR"), "{shown}");
+    let unit_properties = host.sh(&format!("systemctl show {unit}; systemctl cat {unit}")).await;
+    assert!(
+        !unit_properties.contains("sleep 100000") && !unit_properties.contains("NOMAD_ALLOC_DIR"),
+        "{unit_properties}"
+    );
 
-    let ends = [
+    let exits = [
         ("seven", "exit 7", 7, 0, false),
         ("killed", "kill -KILL $$", 137, 9, false),
         ("oom", "head -c 200M /dev/zero | tail", 137, 9, true),
     ];
-    for (id, script, ..) in ends {
+    for (id, script, ..) in exits {
         register(&host, &job(id, "batch", &[("t", script)])).await;
     }
-    for (id, _, code, signal, out_of_memory) in ends {
+    for (id, _, code, signal, out_of_memory) in exits {
         let allocation = until_status(&host, id, "failed").await;
         let details = &event(&allocation, "t", "Terminated")["Details"];
         let reported = (details["exit_code"].as_str(), details["oom_killed"].as_str());
@@ -160,10 +165,11 @@ async fn limits_and_ends(lab: Lab) {
     many["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "CPU": 1, "MemoryMB": 10 });
     register(&host, &many).await;
     until("all allocations are complete", || async {
-        let all = host.get("/v1/job/many/allocations").await?;
-        let count =
-            |status: &str| all.as_array().into_iter().flatten().filter(|one| one["ClientStatus"] == status).count();
-        assert_eq!(count("failed"), 0, "{all}");
+        let allocations = host.get("/v1/job/many/allocations").await?;
+        let count = |status: &str| {
+            allocations.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == status).count()
+        };
+        assert_eq!(count("failed"), 0, "{allocations}");
         if count("complete") == 150 { Ok(()) } else { Err(format!("{} complete", count("complete"))) }
     })
     .await;
@@ -172,9 +178,10 @@ async fn limits_and_ends(lab: Lab) {
     let script = "trap '' INT TERM; touch /lab/own/ignores; while :; do sleep 1; done";
     register(&host, &job("stubborn", "service", &[("t", script)])).await;
     let stubborn = until_status(&host, "stubborn", "running").await;
-    until("the task ignores signals", || async { if host.path("ignores").exists() { Ok(()) } else { Err("not yet") } }).await;
+    until("the task ignores signals", || async { if host.path("ignores").exists() { Ok(()) } else { Err("not yet") } })
+        .await;
     let id = stubborn["ID"].as_str().unwrap();
-    let _: Value = host.ask(Request::delete("/v1/job/stubborn")).await.unwrap();
+    let _: Value = host.call(Request::delete("/v1/job/stubborn")).await.unwrap();
     until("the stubborn task is killed", || async {
         let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
         let state = &allocation["TaskStates"]["t"];
@@ -189,18 +196,18 @@ async fn limits_and_ends(lab: Lab) {
     .await;
     until("only the unit and the slice of web are left", || async {
         let slices = host.sh("systemctl list-units --all --plain --no-legend 'nomad-*.slice'").await;
-        let units = host.units().await;
+        let units = host.task_units().await;
         if units == [unit.clone()] && slices.lines().count() == 1 { Ok(()) } else { Err((units, slices)) }
     })
     .await;
 }
 
 #[test]
-fn an_isolated_task_is_a_unit_with_a_root_of_its_own_and_outlives_the_agent() {
-    on_hosts(isolated);
+fn exec_task_runs_as_an_isolated_unit_and_outlives_the_agent() {
+    with_lab(isolated_task);
 }
 
-async fn isolated(lab: Lab) {
+async fn isolated_task(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let script = "trap 'exit 3' USR1; echo up $$ $(id -un) $(ls -d /root /home 2>/dev/null) \
         $(cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null); \
@@ -209,21 +216,21 @@ async fn isolated(lab: Lab) {
     inside["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
     register(&host, &inside).await;
     let allocation = until_status(&host, "inside", "running").await;
-    let unit = unit_of(&host, &allocation, "t").await;
-    let path = host.property(&unit, "ControlGroup").await;
+    let unit = until_unit(&host, &allocation, "t").await;
+    let path = host.unit_property(&unit, "ControlGroup").await;
     until("the task prints its PID, user and memory limit", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output.trim() == format!("up 1 nobody {}", 32 << 20) { Ok(()) } else { Err(output) }
     })
     .await;
-    let main = format!("cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs')");
-    let pids = host.sh(&main).await;
+    let list_pids = format!("cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs')");
+    let pids = host.sh(&list_pids).await;
     let pid = pids.split_whitespace().next().unwrap().to_owned();
     let file = "cat /sys/fs/cgroup/memory{}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{}/memory.max";
     assert_eq!(host.sh(&file.replace("{}", &path)).await.trim(), (32 << 20).to_string());
     host.kill_agent().await;
     until_status(&host, "inside", "running").await;
-    assert!(host.sh(&main).await.split_whitespace().any(|one| one == pid), "the task keeps its PID");
+    assert!(host.sh(&list_pids).await.split_whitespace().any(|candidate| candidate == pid), "the task keeps its PID");
     host.sh(&format!("kill -USR1 {pid}")).await;
     until("its exit is reported", || async {
         let id = allocation["ID"].as_str().unwrap();
@@ -239,11 +246,11 @@ async fn isolated(lab: Lab) {
 }
 
 #[test]
-fn names_that_units_cannot_hold_or_that_look_alike_do_not_collide() {
-    on_hosts(names);
+fn unit_names_of_invalid_or_similar_ids_do_not_collide() {
+    with_lab(unit_names);
 }
 
-async fn names(lab: Lab) {
+async fn unit_names(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let long = "x".repeat(300);
     let ids = ["web", "web-api", "web_api", "a/b", "größe-ж", "memory", "ж", &long];
@@ -254,26 +261,26 @@ async fn names(lab: Lab) {
     for id in ids {
         let allocation = until_status(&host, id, "running").await;
         for task in ["a-b", "a_b"] {
-            let unit = unit_of(&host, &allocation, task).await;
-            let description = host.property(&unit, "Description").await;
+            let unit = until_unit(&host, &allocation, task).await;
+            let description = host.unit_property(&unit, "Description").await;
             assert!(description.contains(&format!("task {task} of {id}.g,")), "{description}");
             assert!(units.insert(unit, (id, task)).is_none());
         }
     }
     assert_eq!(units.len(), 2 * ids.len());
     for id in ids {
-        let _: Value = host.ask(Request::delete(format!("/v1/job/{}", escaped(id)))).await.unwrap();
+        let _: Value = host.call(Request::delete(format!("/v1/job/{}", percent_encode(id)))).await.unwrap();
     }
     until("all units are removed", || async {
-        let units = host.units().await;
+        let units = host.task_units().await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
     .await;
 }
 
 #[test]
-fn tasks_outlive_agent_bus_and_systemds_own_restart_and_only_leftovers_are_removed() {
-    on_hosts(restarts);
+fn tasks_survive_agent_dbus_and_systemd_restarts_and_only_orphans_are_removed() {
+    with_lab(restarts);
 }
 
 async fn restarts(lab: Lab) {
@@ -281,7 +288,7 @@ async fn restarts(lab: Lab) {
     let script = "trap 'exit 3' USR1; echo $$ >>/lab/own/pids; while :; do sleep 0.1; done";
     register(&host, &job("stays", "service", &[("t", script)])).await;
     let allocation = until_status(&host, "stays", "running").await;
-    let unit = unit_of(&host, &allocation, "t").await;
+    let unit = until_unit(&host, &allocation, "t").await;
     let node = allocation["NodeID"].as_str().unwrap();
     let fields = |node: &str, allocation: &str| {
         let fields = [format!("NODE_ID={node}"), format!("ALLOC_ID={allocation}"), "TASK=t".to_owned()];
@@ -289,15 +296,15 @@ async fn restarts(lab: Lab) {
     };
     // One orphan of this node, and two units that belong to others.
     let orphan_fields = fields(node, "00000000-1111-2222-3333-444444444444");
-    let others = fields("11111111-1111-2222-3333-444444444444", "00000000-1111-2222-3333-444444444444");
-    let (mine, foreign, unlabelled) = ("j.g.t.aaaaaaaaaaaa.0", "j.g.t.bbbbbbbbbbbb.0", "j.g.t.cccccccccccc.0");
-    for (name, fields) in [(mine, &*orphan_fields), (foreign, &*others), (unlabelled, "")] {
+    let foreign_fields = fields("11111111-1111-2222-3333-444444444444", "00000000-1111-2222-3333-444444444444");
+    let (orphan, foreign, unlabelled) = ("j.g.t.aaaaaaaaaaaa.0", "j.g.t.bbbbbbbbbbbb.0", "j.g.t.cccccccccccc.0");
+    for (name, fields) in [(orphan, &*orphan_fields), (foreign, &*foreign_fields), (unlabelled, "")] {
         host.sh(&format!("systemd-run --slice nomad.slice --unit {name}.service {fields} sleep 10000")).await;
     }
     host.kill_agent().await;
     until_status(&host, "stays", "running").await;
     until("the orphaned unit is removed", || async {
-        let units = host.units().await;
+        let units = host.task_units().await;
         let mut expected = vec![format!("{foreign}.service"), format!("{unlabelled}.service"), unit.clone()];
         expected.sort();
         if units == expected { Ok(()) } else { Err(units) }
@@ -307,7 +314,7 @@ async fn restarts(lab: Lab) {
     // Isolating another target stops every unit that it does not want, including the agent.
     let target = "printf '[Unit]\\nRequires=basic.target\\nAllowIsolate=yes\\n' >/run/systemd/system/quiet.target";
     host.sh(&format!("{target} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
-    assert!(host.units().await.contains(&unit), "the task's unit was stopped");
+    assert!(host.task_units().await.contains(&unit), "the task's unit was stopped");
     host.sh("systemctl start nomadd").await;
     until_status(&host, "stays", "running").await;
 
@@ -324,21 +331,21 @@ async fn restarts(lab: Lab) {
     assert_eq!(pids.lines().count(), 1, "the task was started once: {pids}");
     let id = allocation["ID"].as_str().unwrap();
     let signal = Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" }));
-    let _: Value = host.ask(signal.unwrap()).await.unwrap();
-    let ended = until_status(&host, "stays", "failed").await;
-    assert_eq!(event(&ended, "t", "Terminated")["Details"]["exit_code"], "3");
+    let _: Value = host.call(signal.unwrap()).await.unwrap();
+    let failed = until_status(&host, "stays", "failed").await;
+    assert_eq!(event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
 }
 
 #[test]
-fn an_agent_with_a_new_state_dir_names_the_tasks_that_it_has_forgotten() {
-    on_hosts(forgotten);
+fn agent_with_a_new_state_dir_logs_untracked_units() {
+    with_lab(new_state_dir);
 }
 
-async fn forgotten(lab: Lab) {
+async fn new_state_dir(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("web", "service", &[("t", "exec sleep 10000")])).await;
     let allocation = until_status(&host, "web", "running").await;
-    let unit = unit_of(&host, &allocation, "t").await;
+    let unit = until_unit(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     host.start_agent(&AGENT.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
     until("the log explains how to stop the unit", || async {
@@ -346,36 +353,36 @@ async fn forgotten(lab: Lab) {
         if log.contains(&format!("systemctl stop {unit}")) { Ok(()) } else { Err(log) }
     })
     .await;
-    assert_eq!(host.property(&unit, "ActiveState").await, "active", "the unit may belong to another agent");
+    assert_eq!(host.unit_property(&unit, "ActiveState").await, "active", "the unit may belong to another agent");
 }
 
 #[test]
-fn an_executor_that_dies_takes_its_task_along_and_the_event_says_so() {
-    on_hosts(orphaned);
+fn executor_crash_kills_its_task_and_is_reported() {
+    with_lab(executor_crash);
 }
 
-async fn orphaned(lab: Lab) {
+async fn executor_crash(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("web", "service", &[("t", "setsid sleep 10000 & exec sleep 10000")])).await;
     let allocation = until_status(&host, "web", "running").await;
-    let unit = unit_of(&host, &allocation, "t").await;
+    let unit = until_unit(&host, &allocation, "t").await;
     host.sh(&format!("systemctl kill -s KILL --kill-whom=main {unit}")).await;
     let failed = until_status(&host, "web", "failed").await;
     let details = &event(&failed, "t", "Terminated")["Details"];
     assert_eq!(details["exit_message"], "the task's executor died, so the task was killed", "{details}");
     until("the task's processes and unit are removed", || async {
-        let left = (host.sh("pgrep -x sleep; true").await, host.units().await);
-        if left.0.is_empty() && left.1.is_empty() { Ok(()) } else { Err(left) }
+        let remaining = (host.sh("pgrep -x sleep; true").await, host.task_units().await);
+        if remaining.0.is_empty() && remaining.1.is_empty() { Ok(()) } else { Err(remaining) }
     })
     .await;
 }
 
 #[test]
-fn an_agent_that_hangs_is_started_again_and_its_tasks_go_on() {
-    on_hosts(hangs);
+fn watchdog_restarts_a_hung_agent_and_tasks_keep_running() {
+    with_lab(watchdog);
 }
 
-async fn hangs(lab: Lab) {
+async fn watchdog(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let script = "echo $$ >>/lab/own/pids; exec sleep 10000";
     register(&host, &job("stays", "service", &[("t", script)])).await;
@@ -384,10 +391,11 @@ async fn hangs(lab: Lab) {
     let short_watchdog =
         format!("mkdir {directory} && printf '[Service]\\nWatchdogSec=10\\n' >{directory}/sooner.conf");
     host.sh(&format!("{short_watchdog} && systemctl daemon-reload && systemctl restart nomadd")).await;
-    let before = host.property("nomadd", "MainPID").await;
+    let before = host.unit_property("nomadd", "MainPID").await;
     host.sh("systemctl kill -s STOP --kill-whom=main nomadd").await;
     until("systemd has restarted the agent", || async {
-        let (state, pid) = (host.property("nomadd", "ActiveState").await, host.property("nomadd", "MainPID").await);
+        let (state, pid) =
+            (host.unit_property("nomadd", "ActiveState").await, host.unit_property("nomadd", "MainPID").await);
         if state == "active" && pid != before && pid != "0" { Ok(()) } else { Err((state, pid)) }
     })
     .await;
@@ -397,11 +405,11 @@ async fn hangs(lab: Lab) {
 }
 
 #[test]
-fn a_reload_changes_the_level_of_the_agents_log() {
-    on_hosts(reloads);
+fn reload_changes_the_log_level() {
+    with_lab(reload_log_level);
 }
 
-async fn reloads(lab: Lab) {
+async fn reload_log_level(lab: Lab) {
     let host = boot(&lab, &format!("log_level = \"ERROR\"\n{AGENT}")).await;
     let file = host.path("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -418,7 +426,7 @@ async fn reloads(lab: Lab) {
 
 #[test]
 fn a_lost_bus_is_reported_and_tasks_keep_running() {
-    on_hosts(no_bus);
+    with_lab(no_bus);
 }
 
 async fn no_bus(lab: Lab) {
@@ -435,20 +443,20 @@ async fn no_bus(lab: Lab) {
     host.sh("systemctl start dbus.socket").await;
     register(&host, &job("can", "batch", &[("t", "true")])).await;
     until_status(&host, "can", "complete").await;
-    let nothing = host.sh("ls /lab/own/data/client/allocations/*/tasks 2>/dev/null; true").await;
-    assert!(!nothing.contains("executor.sock"), "{nothing}");
+    let task_files = host.sh("ls /lab/own/data/client/allocations/*/tasks 2>/dev/null; true").await;
+    assert!(!task_files.contains("executor.sock"), "{task_files}");
 }
 
 #[test]
-fn where_the_bus_passes_no_sockets_on_tasks_run_without_units() {
-    on_hosts(no_sockets);
+fn tasks_run_without_units_when_dbus_cannot_pass_sockets() {
+    with_lab(no_fd_passing);
 }
 
-async fn no_sockets(lab: Lab) {
+async fn no_fd_passing(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     register(&host, &job("before", "service", &[("t", "exec sleep 10000")])).await;
     let before = until_status(&host, "before", "running").await;
-    let unit = unit_of(&host, &before, "t").await;
+    let unit = until_unit(&host, &before, "t").await;
     host.sh("systemctl stop nomadd").await;
     // This blocks passing file descriptors over the bus, as SELinux may.
     let limit = "<busconfig><limit name=\"max_message_unix_fds\">0</limit></busconfig>";
@@ -457,7 +465,7 @@ async fn no_sockets(lab: Lab) {
     until_status(&host, "before", "running").await;
     register(&host, &job("after", "service", &[("t", "exec sleep 10000")])).await;
     until_status(&host, "after", "running").await;
-    assert_eq!(host.units().await, [unit]);
+    assert_eq!(host.task_units().await, [unit]);
     until("the log reports the reason", || async {
         let log = host.agent_log().await;
         if log.contains("D-Bus cannot pass a socket to systemd") { Ok(()) } else { Err(log) }
@@ -466,8 +474,8 @@ async fn no_sockets(lab: Lab) {
 }
 
 #[test]
-fn an_agent_whose_service_has_mounts_of_its_own_says_so_and_does_not_start() {
-    on_hosts(private_mounts);
+fn agent_refuses_to_start_in_a_private_mount_namespace() {
+    with_lab(private_mounts);
 }
 
 async fn private_mounts(lab: Lab) {
@@ -485,8 +493,8 @@ async fn private_mounts(lab: Lab) {
 }
 
 #[test]
-fn the_journal_has_a_copy_of_what_tasks_write_with_the_names_of_the_job() {
-    on_hosts(journal);
+fn task_output_is_copied_to_the_journal_with_job_fields() {
+    with_lab(journal);
 }
 
 async fn journal(lab: Lab) {
@@ -495,11 +503,11 @@ async fn journal(lab: Lab) {
     register(&host, &job("web", "batch", &[("t", script)])).await;
     let allocation = until_status(&host, "web", "complete").await;
     let lines = until("the lines arrive", || async {
-        let printed = host.run(&["journalctl", "-o", "json", "--no-pager", "NOMAD_JOB_ID=web"]).await.out;
+        let printed = host.run(&["journalctl", "-o", "json", "--no-pager", "NOMAD_JOB_ID=web"]).await.stdout;
         let lines: Vec<Value> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let entry_with = |text: &str| lines.iter().find(|line| line["MESSAGE"] == text).cloned();
-        let wanted = ["fine", "broken", "the end"].map(entry_with);
-        if wanted.iter().all(Option::is_some) { Ok(wanted.map(Option::unwrap)) } else { Err(printed) }
+        let entries = ["fine", "broken", "the end"].map(entry_with);
+        if entries.iter().all(Option::is_some) { Ok(entries.map(Option::unwrap)) } else { Err(printed) }
     })
     .await;
     let [fine, broken, ..] = &lines;
@@ -520,17 +528,17 @@ async fn journal(lab: Lab) {
 
     // Output that the job excludes from log files is not in the journal either, and a burst of lines reaches one of the
     // two.
-    let mut silent = job("silent", "batch", &[("t", "echo secret")]);
-    silent["Job"]["TaskGroups"][0]["Tasks"][0]["LogConfig"]["Disabled"] = json!(true);
-    register(&host, &silent).await;
+    let mut unlogged = job("silent", "batch", &[("t", "echo secret")]);
+    unlogged["Job"]["TaskGroups"][0]["Tasks"][0]["LogConfig"]["Disabled"] = json!(true);
+    register(&host, &unlogged).await;
     register(&host, &job("flood", "batch", &[("t", "seq 1 50000")])).await;
     until_status(&host, "silent", "complete").await;
     until_status(&host, "flood", "complete").await;
-    let logged = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=silent"]).await.out;
+    let logged = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=silent"]).await.stdout;
     assert!(!logged.contains("secret"), "{logged}");
     until("every line is in the journal or reported as only in the file", || async {
         let printed = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=flood", "SYSLOG_IDENTIFIER=t"]);
-        let printed = printed.await.out;
+        let printed = printed.await.stdout;
         let missing =
             |line: &str| line.strip_prefix("nomadd: ")?.strip_suffix(" lines only in the file")?.parse::<usize>().ok();
         let reported: usize = printed.lines().filter_map(missing).sum();
@@ -542,7 +550,7 @@ async fn journal(lab: Lab) {
 
 #[test]
 fn a_foreign_unit_with_the_same_name_is_left_alone_and_reported() {
-    on_hosts(unit_name_conflict);
+    with_lab(unit_name_conflict);
 }
 
 async fn unit_name_conflict(lab: Lab) {
@@ -552,16 +560,16 @@ async fn unit_name_conflict(lab: Lab) {
         json!({ "Attempts": 9, "Mode": "fail", "Interval": 600_000_000_000_u64, "Delay": 1_000_000 });
     register(&host, &body).await;
     let allocation = until_status(&host, "web", "running").await;
-    let (id, short) = (allocation["ID"].as_str().unwrap().to_owned(), short(&allocation));
+    let (id, short) = (allocation["ID"].as_str().unwrap().to_owned(), short_id(&allocation));
     let restart = format!("/v1/client/allocation/{id}/restart");
     let restart = || Request::put(restart.clone()).json(&json!({})).unwrap();
 
     // Another unit has the next name, so the task uses its fallback name.
     let unit_name = |restart: u32| format!("web.g.t.{short}.{restart}.service");
     host.sh(&format!("systemd-run --unit {} sleep 10000", unit_name(1))).await;
-    let _: Value = host.ask(restart()).await.unwrap();
+    let _: Value = host.call(restart()).await.unwrap();
     let second = until("the task runs under its second name", || async {
-        let units = host.units().await;
+        let units = host.task_units().await;
         let second = units.iter().find(|unit| unit.starts_with("web.g.t_") && unit.ends_with(".1.service"));
         second.cloned().ok_or(units)
     })
@@ -574,13 +582,13 @@ async fn unit_name_conflict(lab: Lab) {
     .await;
 
     // With both names taken the event names the conflict, and the next attempt has a new name.
-    let both = [unit_name(2), second.replace(".1.service", ".2.service")];
-    for unit in &both {
+    let taken_names = [unit_name(2), second.replace(".1.service", ".2.service")];
+    for unit in &taken_names {
         host.sh(&format!("systemd-run --unit {unit} sleep 10000")).await;
     }
-    let _: Value = host.ask(restart()).await.unwrap();
+    let _: Value = host.call(restart()).await.unwrap();
     until("the third attempt runs", || async {
-        let units = host.units().await;
+        let units = host.task_units().await;
         if units.contains(&unit_name(3)) { Ok(()) } else { Err(units) }
     })
     .await;
@@ -590,7 +598,7 @@ async fn unit_name_conflict(lab: Lab) {
         if found.contains(&reported) { Ok(()) } else { Err(found) }
     })
     .await;
-    for unit in both.iter().chain([&unit_name(1)]) {
-        assert_eq!(host.property(unit, "ActiveState").await, "active", "the foreign unit {unit} keeps running");
+    for unit in taken_names.iter().chain([&unit_name(1)]) {
+        assert_eq!(host.unit_property(unit, "ActiveState").await, "active", "the foreign unit {unit} keeps running");
     }
 }

@@ -3,43 +3,44 @@
 //! it).
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts, server_text};
+use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, server_config, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::deaths::assert_undisturbed;
+use super::crashes::assert_undisturbed;
 
-const REHEARSAL: &str = "/v1/operator/rehearsal";
+const REHEARSAL_PATH: &str = "/v1/operator/rehearsal";
 /// Makes an agent act as the next release.
-const NEXT: &str = "NOMADD_REHEARSE_NEXT_RELEASE";
+const NEXT_RELEASE_VAR: &str = "NOMADD_REHEARSE_NEXT_RELEASE";
 
 #[test]
-fn a_cluster_is_upgraded_one_by_one_and_uses_what_is_new_once_all_can() {
-    on_hosts(upgrade);
+fn rolling_upgrade_enables_new_commands_once_all_servers_support_them() {
+    with_lab(upgrade);
 }
 
 async fn upgrade(lab: Lab) {
-    let fleet = LabCluster::form(lab, 3, 3, |_| ()).await;
-    fleet.service("web", 10).await;
-    let writer = Writer::start(&fleet);
-    assert_undisturbed(&fleet, &writer, "the beginning").await;
+    let cluster = LabCluster::form(lab, 3, 3, |_| ()).await;
+    cluster.run_service("web", 10).await;
+    let writer = Writer::start(&cluster);
+    assert_undisturbed(&cluster, &writer, "the beginning").await;
     until("the current release returns 404 for the path", || async {
-        match fleet.servers[0].get(REHEARSAL).await {
-            Err(unknown) if unknown.contains("404") => Ok(()),
+        match cluster.servers[0].get(REHEARSAL_PATH).await {
+            Err(error) if error.contains("404") => Ok(()),
             other => Err(other),
         }
     })
     .await;
 
-    for (index, server) in fleet.servers.iter().enumerate() {
+    for (index, server) in cluster.servers.iter().enumerate() {
         restart_as_next_release(server).await;
-        fleet.voters(3).await;
-        let old: Vec<String> = fleet.servers[index + 1..].iter().map(|old| format!("{}.global", old.name())).collect();
+        cluster.wait_for_voters(3).await;
+        let old: Vec<String> =
+            cluster.servers[index + 1..].iter().map(|old| format!("{}.global", old.name())).collect();
         if !old.is_empty() {
             let refused = until("the new command is rejected, naming the servers to upgrade", || async {
                 // This must hold after each leader change, also to a server of the old release.
-                make_leader(&fleet, &fleet.servers[0]).await;
-                match submit_note(&fleet.servers[0], "too early").await {
+                make_leader(&cluster, &cluster.servers[0]).await;
+                match submit_note(&cluster.servers[0], "too early").await {
                     Err(refused)
                         if old.iter().all(|old| refused.contains(&format!("{old} supports command sets up to 2"))) =>
                     {
@@ -52,65 +53,65 @@ async fn upgrade(lab: Lab) {
             assert!(refused.contains("needs command set 3"), "{refused}");
             assert!(!refused.contains("s1.global") || index > 0, "{refused}");
         }
-        assert_undisturbed(&fleet, &writer, &format!("the upgrade of {}", server.name())).await;
+        assert_undisturbed(&cluster, &writer, &format!("the upgrade of {}", server.name())).await;
     }
-    until("the new command is accepted", || submit_note(&fleet.servers[0], "upgraded")).await;
-    for server in &fleet.servers {
+    until("the new command is accepted", || submit_note(&cluster.servers[0], "upgraded")).await;
+    for server in &cluster.servers {
         until("every server has applied it", || async {
-            let stored = server.get(REHEARSAL).await?;
+            let stored = server.get(REHEARSAL_PATH).await?;
             if stored == json!({ "Note": "upgraded", "CommandSet": 3 }) { Ok(()) } else { Err(stored.to_string()) }
         })
         .await;
     }
-    for client in &fleet.clients {
+    for client in &cluster.clients {
         restart_as_next_release(client).await;
-        assert_undisturbed(&fleet, &writer, &format!("the upgrade of {}", client.name())).await;
+        assert_undisturbed(&cluster, &writer, &format!("the upgrade of {}", client.name())).await;
     }
 
     // Downgrades are refused: a server of the previous release exits with the reason and leaves its data unchanged.
-    let down = &fleet.servers[2];
-    LabCluster::stop(down).await;
-    let refused = down.run(&["env", "-C", "/tmp", "nomadd", "agent", "-config=/tmp/agent.hcl"]).await;
+    let downgraded = &cluster.servers[2];
+    LabCluster::stop_agent(downgraded).await;
+    let refused = downgraded.run(&["env", "-C", "/tmp", "nomadd", "agent", "-config=/tmp/agent.hcl"]).await;
     assert_eq!(refused.code, 1, "{refused:?}");
-    assert!(refused.err.contains("needs command set 3 of a newer release"), "{refused:?}");
-    LabCluster::start(down);
-    assert_undisturbed(&fleet, &writer, "a downgrade attempt").await;
+    assert!(refused.stderr.contains("needs command set 3 of a newer release"), "{refused:?}");
+    LabCluster::start_agent(downgraded);
+    assert_undisturbed(&cluster, &writer, "a downgrade attempt").await;
 
     // A new server of the previous release is not admitted either.
-    let old_server = fleet.lab.host("late");
-    let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", fleet.servers[0].address());
-    old_server.file("agent.hcl", &server_text("late", 3, &join, ""));
-    LabCluster::start(&old_server);
+    let old_server = cluster.lab.add_host("late");
+    let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", cluster.servers[0].address());
+    old_server.write_file("agent.hcl", &server_config("late", 3, &join, ""));
+    LabCluster::start_agent(&old_server);
     until("the leader logs why the old server is not admitted", || async {
-        let logs: Vec<String> = fleet.servers.iter().map(|server| server.log("agent")).collect();
+        let logs: Vec<String> = cluster.servers.iter().map(|server| server.log("agent")).collect();
         let reported = logs.iter().any(|log| log.contains("late.global runs an older release"));
         if reported { Ok(()) } else { Err(logs) }
     })
     .await;
     drop(old_server);
-    fleet.voters(3).await;
-    let (count, failures) = writer.finish(&fleet).await;
+    cluster.wait_for_voters(3).await;
+    let (count, failures) = writer.finish(&cluster).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
 
 /// Stops an agent, and starts it as the next release.
 async fn restart_as_next_release(host: &Host) {
-    LabCluster::stop(host).await;
-    host.sh(&format!("export {NEXT}=1"));
-    LabCluster::start(host);
+    LabCluster::stop_agent(host).await;
+    host.sh(&format!("export {NEXT_RELEASE_VAR}=1"));
+    LabCluster::start_agent(host);
     until("the restarted agent responds", || host.get("/v1/agent/self")).await;
 }
 
 /// Makes a server the leader.
-async fn make_leader(fleet: &LabCluster, server: &Host) {
-    let index = fleet.servers.iter().position(|other| other.name() == server.name());
+async fn make_leader(cluster: &LabCluster, server: &Host) {
+    let index = cluster.servers.iter().position(|other| other.name() == server.name());
     until("the upgraded server is the leader", || async {
-        if Some(fleet.leader().await) == index {
+        if Some(cluster.leader().await) == index {
             return Ok(());
         }
         let path = format!("/v1/operator/raft/transfer-leadership?address={}:4647", server.address());
         // The response is empty, not JSON, so check the resulting leader instead.
-        let response = server.ask::<Value>(Request::put(&path)).await;
+        let response = server.call::<Value>(Request::put(&path)).await;
         Err(format!("{response:?}"))
     })
     .await;
@@ -118,5 +119,5 @@ async fn make_leader(fleet: &LabCluster, server: &Host) {
 
 /// Submits the command that only the next release knows.
 async fn submit_note(server: &Host, text: &str) -> Result<Value, String> {
-    server.ask(Request::put(REHEARSAL).json(&text).unwrap()).await
+    server.call(Request::put(REHEARSAL_PATH).json(&text).unwrap()).await
 }

@@ -7,11 +7,11 @@ use std::process::Command;
 
 use nomadd_tests::agent::free_port;
 
-use crate::{build, has, is_root, output_of};
+use crate::{build_package, is_installed, is_root, run_ok};
 
 /// Runs dpkg on a separate root, ignoring dependencies.
 fn dpkg(root: &Path, arguments: &[&str]) -> String {
-    output_of(&mut dpkg_command(root, arguments))
+    run_ok(&mut dpkg_command(root, arguments))
 }
 
 fn dpkg_command(root: &Path, arguments: &[&str]) -> Command {
@@ -25,27 +25,27 @@ fn dpkg_command(root: &Path, arguments: &[&str]) -> Command {
 }
 
 /// Runs lintian. Its complaint about compression applies only to test packages.
-fn check(package: &Path) {
-    if has("lintian") {
+fn lint(package: &Path) {
+    if is_installed("lintian") {
         let compression = ["control", "data"].map(|part| format!("uses-no-compression-for-{part}-tarball")).join(",");
         let mut lintian = Command::new("lintian");
         lintian.args(["--no-cfg", "--allow-root", "--fail-on", "error,warning", "--suppress-tags", &compression]);
-        output_of(lintian.arg(package));
+        run_ok(lintian.arg(package));
     }
 }
 
 /// Repacks the package with the next version number, and returns its path.
-pub fn next_version(package: &Path, directory: &Path) -> String {
-    let (opened, next) = (directory.join("opened"), directory.join("next.deb"));
-    output_of(Command::new("dpkg-deb").arg("-R").args([package, &opened]));
-    let control = fs::read_to_string(opened.join("DEBIAN/control")).unwrap();
-    fs::write(opened.join("DEBIAN/control"), control.replace("\nVersion: 0.9.0\n", "\nVersion: 0.9.1\n")).unwrap();
-    output_of(Command::new("dpkg-deb").args(["-Znone", "-b"]).args([&opened, &next]));
+pub fn repack_as_next_version(package: &Path, directory: &Path) -> String {
+    let (unpacked, next) = (directory.join("opened"), directory.join("next.deb"));
+    run_ok(Command::new("dpkg-deb").arg("-R").args([package, &unpacked]));
+    let control = fs::read_to_string(unpacked.join("DEBIAN/control")).unwrap();
+    fs::write(unpacked.join("DEBIAN/control"), control.replace("\nVersion: 0.9.0\n", "\nVersion: 0.9.1\n")).unwrap();
+    run_ok(Command::new("dpkg-deb").args(["-Znone", "-b"]).args([&unpacked, &next]));
     next.display().to_string()
 }
 
 /// Starts the installed agent with its configuration, queries it with the installed nomadctl, and stops it.
-fn agent_serves(root: &Path) {
+fn assert_agent_serves(root: &Path) {
     let port = free_port();
     let test_config = root.join("etc/nomad.d/test.hcl");
     let data = root.join("var/lib/nomadd");
@@ -85,12 +85,12 @@ fn agent_serves(root: &Path) {
 
 #[test]
 fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
-    if !(is_root() && has("dpkg-buildpackage") && has("dh") && has("systemd-sysusers")) {
+    if !(is_root() && is_installed("dpkg-buildpackage") && is_installed("dh") && is_installed("systemd-sysusers")) {
         return;
     }
     let directory = tempfile::Builder::new().prefix("nomadd-deb-").tempdir().unwrap();
-    let package = build("deb", "0.9.0", directory.path());
-    check(&package);
+    let package = build_package("deb", "0.9.0", directory.path());
+    lint(&package);
     let root = directory.path().join("root");
     for needed in ["var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/alternatives", "etc/alternatives"] {
         fs::create_dir_all(root.join(needed)).unwrap();
@@ -116,7 +116,7 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     }
     let status = dpkg(&root, &["-s", "nomadd"]);
     let needed = status.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
-    for name in needed.split([',', '|']).filter_map(|each| each.split_whitespace().next()) {
+    for name in needed.split([',', '|']).filter_map(|dependency| dependency.split_whitespace().next()) {
         assert!(
             ["libc6", "libgcc-s1", "ca-certificates"].contains(&name) || name.starts_with("systemd"),
             "unexpected dependency {name}"
@@ -125,9 +125,9 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     assert_eq!(fs::read_link(root.join("etc/alternatives/nomad")).unwrap(), Path::new("/usr/bin/nomadctl"));
     assert_eq!(fs::metadata(root.join("etc/nomad.d")).unwrap().mode() & 0o777, 0o750);
     assert!(fs::read_to_string(root.join("etc/group")).unwrap().contains("nomadd:"));
-    let wanted = root.join("etc/systemd/system/multi-user.target.wants/nomadd.service");
-    assert!(!wanted.exists(), "the service is not enabled on install");
-    if has("systemd-analyze") {
+    let wants_link = root.join("etc/systemd/system/multi-user.target.wants/nomadd.service");
+    assert!(!wants_link.exists(), "the service is not enabled on install");
+    if is_installed("systemd-analyze") {
         let unit = root.join("lib/systemd/system/nomadd.service");
         let verify = Command::new("systemd-analyze")
             .args(["verify", "--man=no", "--recursive-errors=no", &format!("--root={}", root.display())])
@@ -136,34 +136,37 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
             .unwrap();
         let text = String::from_utf8_lossy(&verify.stderr);
         // This root has no `/bin/kill`.
-        let reported = |line: &&str| line.contains("nomadd.service:") && !line.contains("/bin/kill");
-        let ours: Vec<&str> = text.lines().filter(reported).collect();
-        assert!(unit.is_file() && ours.is_empty(), "{ours:#?}");
+        let is_unit_warning = |line: &&str| line.contains("nomadd.service:") && !line.contains("/bin/kill");
+        let unit_warnings: Vec<&str> = text.lines().filter(is_unit_warning).collect();
+        assert!(unit.is_file() && unit_warnings.is_empty(), "{unit_warnings:#?}");
     }
-    agent_serves(&root);
+    assert_agent_serves(&root);
 
     // An upgrade preserves edited configuration and data.
     let configuration = root.join("etc/nomad.d/nomad.hcl");
     let changed = fs::read_to_string(&configuration).unwrap() + "# changed here\n";
     fs::write(&configuration, &changed).unwrap();
-    dpkg(&root, &["-i", &next_version(&package, directory.path())]);
+    dpkg(&root, &["-i", &repack_as_next_version(&package, directory.path())]);
     assert_eq!(fs::read_to_string(&configuration).unwrap(), changed);
     assert!(dpkg(&root, &["-s", "nomadd"]).contains("\nVersion: 0.9.1\n"));
-    agent_serves(&root);
+    assert_agent_serves(&root);
 
     // An aborted removal restores what it removed.
-    let before_removal = root.join("var/lib/dpkg/info/nomadd.prerm");
-    let original = fs::read_to_string(&before_removal).unwrap();
-    fs::write(&before_removal, format!("{original}\nexit 1\n")).unwrap();
+    let prerm = root.join("var/lib/dpkg/info/nomadd.prerm");
+    let original = fs::read_to_string(&prerm).unwrap();
+    fs::write(&prerm, format!("{original}\nexit 1\n")).unwrap();
     assert!(!dpkg_command(&root, &["-r", "nomadd"]).output().unwrap().status.success());
     assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_ok(), "the alternative is restored");
-    fs::write(&before_removal, original).unwrap();
+    fs::write(&prerm, original).unwrap();
 
     dpkg(&root, &["-r", "nomadd"]);
     assert!(configuration.is_file() && !root.join("usr/bin/nomadd").exists());
     assert!(root.join("etc/alternatives/nomad").symlink_metadata().is_err(), "the alternative is removed");
     let text = dpkg(&root, &["-P", "nomadd"]);
-    assert!(!configuration.exists() && root.join("var/lib/nomadd/server").is_dir(), "data is retained unless its removal is requested");
+    assert!(
+        !configuration.exists() && root.join("var/lib/nomadd/server").is_dir(),
+        "data is retained unless its removal is requested"
+    );
     assert!(text.contains("/var/lib/nomadd stays"), "{text}");
 
     dpkg(&root, &["-i", &package.display().to_string()]);

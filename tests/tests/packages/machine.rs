@@ -8,38 +8,43 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::machine::{self, Machine};
+use nomadd_tests::vm::{self, Vm};
 
-use super::deb::next_version;
-use crate::{build, has, is_root, output_of, tree};
+use super::deb::repack_as_next_version;
+use crate::{build_package, is_installed, is_root, repo_root, run_ok};
 
 /// Two boots and all steps take ten minutes on two cores shared with four other jobs. Each step has its own timeout;
 /// this exceeds their sum.
 const TIMEOUT: Duration = Duration::from_secs(5400);
 
 /// Copies what the machine needs into a directory.
-async fn fill(directory: &Path, work: &Path) {
-    output_of(Command::new("cp").arg("-rT").arg(tree().join("tests/debian")).arg(directory));
-    let old = build("deb", "0.9.0", work);
-    let new = next_version(&old, work);
+async fn prepare_guest_files(directory: &Path, work: &Path) {
+    run_ok(Command::new("cp").arg("-rT").arg(repo_root().join("tests/debian")).arg(directory));
+    let old = build_package("deb", "0.9.0", work);
+    let new = repack_as_next_version(&old, work);
     for (name, package) in [("old", &*old), ("new", Path::new(&new))] {
         let directory = directory.join("packages").join(name);
         fs::create_dir_all(&directory).unwrap();
         fs::rename(package, directory.join("nomadd_0_amd64.deb")).unwrap();
     }
-    Registry::start().await.archive("vm/box:1", "echo from the image > etc/motd", &directory.join("image.tar"));
+    Registry::start().await.save_archive("vm/box:1", "echo from the image > etc/motd", &directory.join("image.tar"));
 }
 
 #[tokio::test]
 async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
-    if !(machine::available() && is_root() && has("mmdebstrap") && has("dpkg-buildpackage") && has("umoci")) {
+    if !(vm::is_available()
+        && is_root()
+        && is_installed("mmdebstrap")
+        && is_installed("dpkg-buildpackage")
+        && is_installed("umoci"))
+    {
         return;
     }
     let work = tempfile::Builder::new().prefix("nomadd-machine-").tempdir().unwrap();
     let (steps, console) = (work.path().join("steps"), work.path().join("console"));
-    fill(&steps, work.path()).await;
+    prepare_guest_files(&steps, work.path()).await;
     let expected: usize = ["1", "2"].iter().map(|boot| fs::read_dir(steps.join(boot)).unwrap().count()).sum();
-    let mut machine = Machine::boot(&machine::debian(&steps, work.path()), &console);
+    let mut machine = Vm::boot(&vm::debian_vm_config(&steps, work.path()), &console);
     let started_at = Instant::now();
     let mut reported = BTreeSet::new();
     loop {
@@ -51,13 +56,13 @@ async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
             }
         }
         let failed = text.find("STEP failed");
-        if let Some(offset) = failed.filter(|_| text.contains("STEPS failed") || !machine.runs()) {
+        if let Some(offset) = failed.filter(|_| text.contains("STEPS failed") || !machine.is_running()) {
             panic!("{}", &text[offset..]);
         }
         if text.contains("STEPS done") {
             break;
         }
-        assert!(machine.runs(), "the machine powered off before the last step: {}", machine.console_tail());
+        assert!(machine.is_running(), "the machine powered off before the last step: {}", machine.console_tail());
         assert!(started_at.elapsed() < TIMEOUT, "the machine did not finish: {}", machine.console_tail());
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

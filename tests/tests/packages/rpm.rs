@@ -4,19 +4,19 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 
-use crate::{build, has, is_root, output_of, tree};
+use crate::{build_package, is_installed, is_root, repo_root, run_ok};
 
 fn rpm(root: &Path, arguments: &[&str]) -> String {
-    output_of(Command::new("rpm").arg("--root").arg(root).args(arguments))
+    run_ok(Command::new("rpm").arg("--root").arg(root).args(arguments))
 }
 
 /// Adds a shell and its libraries, because the package's scripts run in the root.
-fn give_shell(root: &Path) {
+fn install_shell(root: &Path) {
     let mut files = vec!["/bin/sh".to_owned()];
-    let linked = output_of(Command::new("ldd").arg("/bin/sh"));
+    let linked = run_ok(Command::new("ldd").arg("/bin/sh"));
     files.extend(linked.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned));
     fs::create_dir_all(root.join("dev")).unwrap();
     fs::write(root.join("dev/null"), "").unwrap();
@@ -29,18 +29,18 @@ fn give_shell(root: &Path) {
 
 #[test]
 fn the_rpm_package_installs_upgrades_and_uninstalls_keeping_user_data() {
-    if !(is_root() && has("rpmbuild") && has("rpm")) {
+    if !(is_root() && is_installed("rpmbuild") && is_installed("rpm")) {
         return;
     }
     let directory = tempfile::Builder::new().prefix("nomadd-rpm-").tempdir().unwrap();
-    let first = build("rpm", "0.9.0", directory.path()).display().to_string();
-    let second = build("rpm", "0.9.1", directory.path()).display().to_string();
-    if has("rpmlint") {
-        let text = output_of(Command::new("rpmlint").arg("-r").arg(tree().join("rpm/nomadd.rpmlintrc")).arg(&first));
+    let first = build_package("rpm", "0.9.0", directory.path()).display().to_string();
+    let second = build_package("rpm", "0.9.1", directory.path()).display().to_string();
+    if is_installed("rpmlint") {
+        let text = run_ok(Command::new("rpmlint").arg("-r").arg(repo_root().join("rpm/nomadd.rpmlintrc")).arg(&first));
         assert!(text.contains(" 0 errors, 0 warnings"), "{text}");
     }
     let root = directory.path().join("root");
-    give_shell(&root);
+    install_shell(&root);
 
     rpm(&root, &["-i", "--nodeps", &first]);
     let configuration = root.join("etc/nomad.d/nomad.hcl");
@@ -52,7 +52,7 @@ fn the_rpm_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     ] {
         assert!(root.join(file).is_file(), "{file} is missing");
     }
-    output_of(Command::new(root.join("usr/bin/nomadd")).args(["config", "validate"]).arg(&configuration));
+    run_ok(Command::new(root.join("usr/bin/nomadd")).args(["config", "validate"]).arg(&configuration));
     let changed = fs::read_to_string(&configuration).unwrap() + "# changed here\n";
     fs::write(&configuration, &changed).unwrap();
     fs::write(root.join("var/lib/nomadd/kept"), "").unwrap();
@@ -67,12 +67,12 @@ fn the_rpm_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     assert!(root.join("etc/nomad.d/nomad.hcl.rpmsave").is_file(), "modified configuration is saved as .rpmsave");
     assert!(root.join("var/lib/nomadd/kept").is_file(), "data is retained");
 
-    on_hosts(move |lab| upgrade_at_work(lab, first, second));
+    with_lab(move |lab| upgrade_with_running_task(lab, first, second));
 }
 
 /// An upgrade restarts the agent last and affects no task; a removal stops the agent.
-async fn upgrade_at_work(lab: Lab, first: String, second: String) {
-    let host = Booted::boot(&lab, "host").await;
+async fn upgrade_with_running_task(lab: Lab, first: String, second: String) {
+    let host = SystemdHost::boot(&lab, "host").await;
     fs::copy(first, host.path("first.rpm")).unwrap();
     fs::copy(second, host.path("second.rpm")).unwrap();
     fs::write(host.path("site.hcl"), "plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n").unwrap();
@@ -83,7 +83,7 @@ async fn upgrade_at_work(lab: Lab, first: String, second: String) {
     let until_succeeds = async |line: &str| {
         until(line, || async {
             let output = host.run(&["sh", "-c", line]).await;
-            if output.code == 0 { Ok(output.out) } else { Err((output, host.agent_log().await)) }
+            if output.code == 0 { Ok(output.stdout) } else { Err((output, host.agent_log().await)) }
         })
         .await
     };
@@ -91,14 +91,14 @@ async fn upgrade_at_work(lab: Lab, first: String, second: String) {
     // Only a task that the agent supervises can be signalled.
     let signal_task = "/usr/bin/nomadctl alloc signal -s SIGCONT $(/usr/bin/nomadctl job allocs -t '{{range .}}{{.ID}}{{end}}' web) t";
     until_succeeds(signal_task).await;
-    let (agent, task) = (host.property("nomadd", "MainPID").await, until_succeeds("pgrep -x sleep").await);
+    let (agent, task) = (host.unit_property("nomadd", "MainPID").await, until_succeeds("pgrep -x sleep").await);
 
     let text = host.sh("rpm -U --nodeps /lab/own/second.rpm").await;
     assert!(text.ends_with("nomadd: restarting the agent; its tasks go on\n"), "{text}");
-    assert_ne!(host.property("nomadd", "MainPID").await, agent);
+    assert_ne!(host.unit_property("nomadd", "MainPID").await, agent);
     until_succeeds(signal_task).await;
     assert_eq!(host.sh("pgrep -x sleep").await, task);
 
     host.sh("rpm -e nomadd").await;
-    assert_eq!(host.property("nomadd", "ActiveState").await, "inactive");
+    assert_eq!(host.unit_property("nomadd", "ActiveState").await, "inactive");
 }

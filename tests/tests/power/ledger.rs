@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nomadd_api::{Client, Request};
-use nomadd_tests::machine::SECTOR;
-use nomadd_tests::wait::until_within;
+use nomadd_tests::vm::SECTOR_SIZE;
+use nomadd_tests::wait::until_with_timeout;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 /// The number of concurrent writers.
-const LANES: u64 = 4;
+const WRITERS: u64 = 4;
 /// The timeout for one write, or for all writes before a cut, on a starved machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -28,11 +28,11 @@ pub enum Key {
 #[derive(Default)]
 struct Records {
     /// The last acknowledged value; `None` for a deletion.
-    known: BTreeMap<Key, Option<String>>,
+    acknowledged_values: BTreeMap<Key, Option<String>>,
     /// Unacknowledged values. The server may have either this or the acknowledged value.
     in_flight_writes: BTreeMap<Key, Option<String>>,
     acknowledged: u64,
-    number: u64,
+    sequence: u64,
     failure: Option<String>,
     failures_expected: bool,
 }
@@ -47,18 +47,18 @@ impl Ledger {
     }
 
     /// Starts writing on several connections, until a write fails.
-    pub fn write(&self, api: &Client) -> Vec<JoinHandle<()>> {
+    pub fn spawn_writers(&self, api: &Client) -> Vec<JoinHandle<()>> {
         self.records().failures_expected = false;
-        (0..LANES).map(|lane| tokio::spawn(self.clone().lane(api.clone(), lane))).collect()
+        (0..WRITERS).map(|writer| tokio::spawn(self.clone().write_loop(api.clone(), writer))).collect()
     }
 
-    async fn lane(self, api: Client, lane: u64) {
+    async fn write_loop(self, api: Client, writer: u64) {
         let mut job = None;
         loop {
             let (key, value, request) = {
                 let mut records = self.records();
-                records.number += 1;
-                let (key, value, request) = write(lane, records.number, &mut job);
+                records.sequence += 1;
+                let (key, value, request) = next_write(writer, records.sequence, &mut job);
                 records.in_flight_writes.insert(key.clone(), value.clone());
                 (key, value, request)
             };
@@ -67,7 +67,7 @@ impl Ledger {
             match result {
                 Ok(Ok(_)) => {
                     records.in_flight_writes.remove(&key);
-                    records.known.insert(key, value);
+                    records.acknowledged_values.insert(key, value);
                     records.acknowledged += 1;
                 }
                 Ok(Err(_)) if records.failures_expected => return,
@@ -78,17 +78,17 @@ impl Ledger {
     }
 
     /// Waits for `count` more acknowledgements.
-    pub async fn acknowledged_more(&self, count: u64, console: impl Fn() -> String) {
-        let wanted = self.acknowledged() + count;
-        until_within(TIMEOUT, "the writes are acknowledged", || async {
+    pub async fn wait_for_acks(&self, count: u64, console: impl Fn() -> String) {
+        let target = self.acknowledged() + count;
+        until_with_timeout(TIMEOUT, "the writes are acknowledged", || async {
             let records = self.records();
             if let Some(failure) = &records.failure {
                 panic!("a write failed: {failure}\n{}", console());
             }
-            if records.acknowledged >= wanted {
+            if records.acknowledged >= target {
                 Ok(())
             } else {
-                Err(format!("{} of {wanted}\n{}", records.acknowledged, console()))
+                Err(format!("{} of {target}\n{}", records.acknowledged, console()))
             }
         })
         .await;
@@ -108,24 +108,23 @@ impl Ledger {
     }
 
     /// Lists the violations in a server's content. Unacknowledged writes that it has count as acknowledged from now on.
-    pub fn compare(&self, content: &Content) -> Vec<String> {
+    pub fn verify(&self, content: &Content) -> Vec<String> {
         let mut records = self.records();
         let mut violations = Vec::new();
         let in_flight_writes = std::mem::take(&mut records.in_flight_writes);
         let mut keys: Vec<Key> =
-            records.known.keys().chain(in_flight_writes.keys()).chain(content.keys()).cloned().collect();
+            records.acknowledged_values.keys().chain(in_flight_writes.keys()).chain(content.keys()).cloned().collect();
         keys.sort();
         keys.dedup();
         for key in keys {
             let actual = content.get(&key).cloned();
-            let acknowledged = records.known.get(&key).cloned().flatten();
-            let unanswered = in_flight_writes.get(&key);
-            if actual != acknowledged && Some(&actual) != unanswered {
-                let in_flight_writes =
-                    unanswered.map(|value| format!("; {value:?} was in flight")).unwrap_or_default();
+            let acknowledged = records.acknowledged_values.get(&key).cloned().flatten();
+            let in_flight = in_flight_writes.get(&key);
+            if actual != acknowledged && Some(&actual) != in_flight {
+                let in_flight_writes = in_flight.map(|value| format!("; {value:?} was in flight")).unwrap_or_default();
                 violations.push(format!("{key:?} is {actual:?}; {acknowledged:?} was acknowledged{in_flight_writes}"));
             }
-            records.known.insert(key, actual);
+            records.acknowledged_values.insert(key, actual);
         }
         violations
     }
@@ -133,7 +132,7 @@ impl Ledger {
 
 /// A writer's next write: mostly new namespaces, also overwrites of the writer's own namespace, and multi-sector jobs
 /// of which every other one is purged.
-fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Key, Option<String>, Request) {
+fn next_write(writer: u64, number: u64, job: &mut Option<String>) -> (Key, Option<String>, Request) {
     let put = |path: &str, body: &Value| Request::put(path).json(body).unwrap();
     if let Some(id) = job.take_if(|_| number % 8 > 3) {
         let request = Request::delete(format!("/v1/job/{id}")).query("purge", true);
@@ -144,7 +143,7 @@ fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Key, Option<Strin
         let id = format!("job-{number}");
         let body = json!({ "Job": {
             "ID": id, "Name": value, "Type": "batch", "Datacenters": ["dc1"],
-            "Meta": { "long": value.repeat(SECTOR) },
+            "Meta": { "long": value.repeat(SECTOR_SIZE) },
             "TaskGroups": [{
                 "Name": "g",
                 "Tasks": [{ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } }],
@@ -153,24 +152,25 @@ fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Key, Option<Strin
         *job = Some(id.clone()).filter(|_| number.is_multiple_of(8));
         return (Key::Job(id), Some(value), put("/v1/jobs", &body));
     }
-    let name = if number % 8 == 2 { format!("again-{lane}") } else { format!("once-{number}") };
+    let name = if number % 8 == 2 { format!("again-{writer}") } else { format!("once-{number}") };
     let request = put("/v1/namespace", &json!({ "Name": name, "Description": value }));
     (Key::Namespace(name), Some(value), request)
 }
 
 #[test]
-fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
+fn lost_and_stale_values_are_violations_but_in_flight_writes_are_not() {
     let ledger = Ledger::default();
     let key = |name: &str| Key::Namespace(name.to_owned());
     let some = |value: &str| Some(value.to_owned());
     let fill = |records: &mut Records| {
-        records.known = BTreeMap::from([(key("a"), some("1")), (key("b"), some("2")), (key("gone"), None)]);
+        records.acknowledged_values =
+            BTreeMap::from([(key("a"), some("1")), (key("b"), some("2")), (key("gone"), None)]);
         records.in_flight_writes = BTreeMap::from([(key("b"), some("3")), (key("c"), some("4"))]);
     };
     let compare = |content: &[(&str, &str)]| {
         fill(&mut ledger.records());
         let content = content.iter().map(|(name, value)| (key(name), (*value).to_owned())).collect();
-        ledger.compare(&content).len()
+        ledger.verify(&content).len()
     };
     assert_eq!(compare(&[("a", "1"), ("b", "2")]), 0);
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
@@ -180,5 +180,5 @@ fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
     // A value that was observed once must persist.
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
     let content = Content::from([(key("a"), "1".to_owned()), (key("b"), "2".to_owned())]);
-    assert_eq!(ledger.compare(&content).len(), 2, "b was rolled back and c was lost");
+    assert_eq!(ledger.verify(&content).len(), 2, "b was rolled back and c was lost");
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use nomadd_api::{Client, Request};
 use nomadd_tests::agent::{binary, free_port};
-use nomadd_tests::machine::{Cut, Disk, Hardware, Initrd, Kernel, Machine, Reboot, api};
-use nomadd_tests::wait::{until, until_within};
+use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, PowerCut, Vm, VmConfig, api_client};
+use nomadd_tests::wait::{until, until_with_timeout};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -18,9 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 /// The request timeout during boot.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The disk size: a server requires 256 MiB free.
-const DISK: u64 = 640;
+const DISK_MIB: u64 = 640;
 /// The guest's memory.
-const MEMORY: u32 = 512;
+const MEMORY_MIB: u32 = 512;
 
 /// Takes a snapshot and truncates the log every few writes.
 const CONFIGURATION: &str = r#"name = "machine"
@@ -38,11 +38,11 @@ server {
 "#;
 
 /// The console message when the agent has exited.
-const EXITED: &str = "the agent ended with";
+const EXIT_MESSAGE: &str = "the agent ended with";
 
 /// The init script. The kernel keeps dirty pages until memory runs out, so that without fdatasync everything is lost,
 /// not only the last 30 s.
-const SCRIPT: &str = r#"mkdir /data
+const INIT_SCRIPT: &str = r#"mkdir /data
 mount -t ext4 /dev/vda /data || exit 1
 cd /proc/sys/vm
 echo 90 >dirty_ratio
@@ -55,7 +55,7 @@ echo "the agent ended with $?"
 sleep 1000000"#;
 
 /// A preload library that disables fdatasync and related calls.
-const NO_SYNC: &str = "
+const NO_SYNC_SOURCE: &str = "
 int fdatasync(int file) { (void)file; return 0; }
 int fsync(int file) { (void)file; return 0; }
 int syncfs(int file) { (void)file; return 0; }
@@ -72,11 +72,11 @@ pub enum Durability {
 
 /// When the power is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum CutTiming {
     /// Now.
-    Any,
+    Immediate,
     /// When the guest next flushes after a write.
-    Flush,
+    AtFlush,
 }
 
 /// The machine with its disk.
@@ -85,7 +85,7 @@ pub struct Server {
     initrd: PathBuf,
     kernel: Kernel,
     disk: Disk,
-    machine: Option<Machine>,
+    machine: Option<Vm>,
     port: u16,
     boots: u32,
 }
@@ -95,46 +95,46 @@ impl Server {
     pub fn new(durability: Durability) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let kernel = Kernel::find();
-        let mut initrd = Initrd::new(&kernel, SCRIPT);
-        initrd.program("bin/nomadd", &binary("nomadd"));
-        initrd.file("etc/agent.hcl", CONFIGURATION.as_bytes());
+        let mut initrd = Initrd::new(&kernel, INIT_SCRIPT);
+        initrd.add_binary("bin/nomadd", &binary("nomadd"));
+        initrd.add_file("etc/agent.hcl", CONFIGURATION.as_bytes());
         if durability == Durability::NoSync {
             let (source, library) = (directory.path().join("no-sync.c"), directory.path().join("no-sync.so"));
-            std::fs::write(&source, NO_SYNC).unwrap();
+            std::fs::write(&source, NO_SYNC_SOURCE).unwrap();
             let compiled = Command::new("gcc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
             assert!(compiled.unwrap().success(), "gcc builds the library");
-            initrd.program("lib/no-sync.so", &library);
+            initrd.add_binary("lib/no-sync.so", &library);
         }
         let archive = directory.path().join("initrd");
         initrd.write(&archive);
-        let disk = Disk::ext4(DISK, directory.path());
+        let disk = Disk::ext4(DISK_MIB, directory.path());
         Self { initrd: archive, kernel, disk, machine: None, port: free_port(), boots: 0, directory }
     }
 
     /// Powers on and waits until the server serves. If the agent exits, the error is the tail of the console.
     pub async fn boot(&mut self) -> Result<(), String> {
         self.boots += 1;
-        let hardware = Hardware {
+        let hardware = VmConfig {
             kernel: self.kernel.image(),
             initrd: self.initrd.clone(),
-            append: String::new(),
-            memory: MEMORY,
+            kernel_args: String::new(),
+            memory_mib: MEMORY_MIB,
             disks: vec![self.disk.attach(self.directory.path())],
             images: Vec::new(),
             processors: 1,
-            reboot: Reboot::Ends,
-            forwards: vec![(self.port, 4646)],
+            reboot: OnReboot::PowerOff,
+            port_forwards: vec![(self.port, 4646)],
         };
         let console = self.directory.path().join(format!("console-{}", self.boots));
-        let mut machine = Machine::boot(&hardware, &console);
-        let api = api(self.port);
-        let served = until_within(TIMEOUT, "the server serves", || {
-            assert!(machine.runs(), "the machine powered off: {}", machine.console_tail());
-            let ended = machine.console().contains(EXITED).then(|| machine.console_tail());
+        let mut machine = Vm::boot(&hardware, &console);
+        let api = api_client(self.port);
+        let served = until_with_timeout(TIMEOUT, "the server serves", || {
+            assert!(machine.is_running(), "the machine powered off: {}", machine.console_tail());
+            let exit_output = machine.console().contains(EXIT_MESSAGE).then(|| machine.console_tail());
             let console_tail = machine.console_tail();
             let api = &api;
             async move {
-                if let Some(console_tail) = ended {
+                if let Some(console_tail) = exit_output {
                     return Ok(Err(console_tail));
                 }
                 let request = api.call::<Value>(Request::get("/v1/status/leader"));
@@ -150,43 +150,44 @@ impl Server {
     }
 
     /// Cuts the power of the disk first, so that nothing more becomes durable, and then of the machine.
-    pub async fn cut(&mut self, moment: Moment, seed: u64) -> Cut {
-        match moment {
-            Moment::Any => self.disk.cut(seed),
-            Moment::Flush => self.disk.cut_at_flush(seed),
+    pub async fn cut(&mut self, timing: CutTiming, seed: u64) -> PowerCut {
+        match timing {
+            CutTiming::Immediate => self.disk.cut_power(seed),
+            CutTiming::AtFlush => self.disk.cut_power_at_flush(seed),
         }
-        let cut = until("the power of the disk is cut", async || self.disk.was_cut().ok_or("not yet")).await;
+        let cut = until("the power of the disk is cut", async || self.disk.last_power_cut().ok_or("not yet")).await;
         self.machine.take().unwrap().kill();
         cut
     }
 
     /// A client of its API.
     pub fn api(&self) -> Client {
-        api(self.port)
+        api_client(self.port)
     }
     /// The line that the server logged after reading its Raft log.
-    pub fn opened(&self) -> String {
-        let console = self.machine.as_ref().map(Machine::console).unwrap_or_default();
+    pub fn raft_log_summary(&self) -> String {
+        let console = self.machine.as_ref().map(Vm::console).unwrap_or_default();
         console
             .lines()
             .find_map(|line| line.split_once("opened the Raft log: "))
-            .map_or_else(String::new, |(_, what)| what.to_owned())
+            .map_or_else(String::new, |(_, summary)| summary.to_owned())
     }
     /// How often its disk was flushed.
     pub fn flushes(&self) -> u64 {
-        self.disk.flushes()
+        self.disk.flush_count()
     }
     /// The end of its console.
     pub fn console_tail(&self) -> String {
-        self.machine.as_ref().map(Machine::console_tail).unwrap_or_default()
+        self.machine.as_ref().map(Vm::console_tail).unwrap_or_default()
     }
 
     /// The server's content, without the built-in objects.
     pub async fn content(&self) -> Content {
         let mut content = Content::new();
         let api = self.api();
-        let list =
-            async |path: &str| until_within(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value;
+        let list = async |path: &str| {
+            until_with_timeout(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value
+        };
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for namespace in list("/v1/namespaces").await {
             if namespace["Name"] != "default" {

@@ -2,7 +2,7 @@
 
 mod routes;
 
-use nomadd_tests::acl::{ENABLED, Token};
+use nomadd_tests::acl::{ACL_ENABLED, Token};
 use nomadd_tests::cluster::{client, server};
 use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn job(id: &str, namespace: &str) -> Value {
 }
 
 /// Runs the job `NAME-job` in a new namespace `NAME`, and returns its allocation.
-async fn run_in(agent: &Agent, root: &Token, name: &str) -> Value {
+async fn run_in_namespace(agent: &Agent, root: &Token, name: &str) -> Value {
     root.put(agent, "/v1/namespace", &json!({"Name": name})).await;
     root.put(agent, &format!("/v1/var/{name}-var?namespace={name}"), &json!({"Items": {"a": "b"}})).await;
     root.put(agent, "/v1/jobs", &json!({"Job": job(&format!("{name}-job"), name)})).await;
@@ -28,13 +28,13 @@ async fn run_in(agent: &Agent, root: &Token, name: &str) -> Value {
 }
 
 /// Every capability in one namespace, and none elsewhere.
-fn owner_of(namespace: &str) -> String {
-    let all = json!(nomadd_acl::Capability::ALL);
+fn owner_policy(namespace: &str) -> String {
+    let capabilities = json!(nomadd_acl::Capability::ALL);
     let variables = "variables {\n path \"*\" { capabilities = [\"read\", \"write\", \"destroy\"] }\n}";
-    format!("namespace {namespace:?} {{\n capabilities = {all}\n {variables}\n}}\n")
+    format!("namespace {namespace:?} {{\n capabilities = {capabilities}\n {variables}\n}}\n")
 }
 
-async fn refusal(agent: &Agent, token: &Token, method: &str, path: &str, body: Value) -> String {
+async fn assert_denied(agent: &Agent, token: &Token, method: &str, path: &str, body: Value) -> String {
     let reply = token.send(agent, method, path, &body).await;
     let text = String::from_utf8(reply.body).unwrap();
     assert!(reply.status == 403 && text.starts_with("Permission denied"), "{path}: {} {text}", reply.status);
@@ -43,28 +43,28 @@ async fn refusal(agent: &Agent, token: &Token, method: &str, path: &str, body: V
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_without_a_variables_rule_lists_no_variables() {
-    let agent = Agent::start(&["-dev"], ENABLED).await;
+    let agent = Agent::start(&["-dev"], ACL_ENABLED).await;
     let root = Token::bootstrap(&agent).await;
     root.put(&agent, "/v1/var/app", &json!({"Items": {"a": "b"}})).await;
     assert_eq!(root.get(&agent, "/v1/vars").await[0]["Path"], "app");
     let reader = root.create(&agent, "reader", &["node { policy = \"read\" }"]).await;
     for token in [reader, Token::default()] {
         assert_eq!(token.get(&agent, "/v1/vars").await, json!([]));
-        refusal(&agent, &token, "GET", "/v1/var/app", Value::Null).await;
+        assert_denied(&agent, &token, "GET", "/v1/var/app", Value::Null).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_finds_nothing_of_another_namespace() {
-    let agent = Agent::start(&["-dev"], ENABLED).await;
+    let agent = Agent::start(&["-dev"], ACL_ENABLED).await;
     let root = Token::bootstrap(&agent).await;
-    let rules = owner_of("*")
+    let rules = owner_policy("*")
         + "namespace \"hidden\" {\n policy = \"deny\"\n variables {\n path \"*\" { capabilities = [\"deny\"] }\n }\n}\nnode { policy = \"read\" }";
     let token = root.create(&agent, "mine", &[&rules]).await;
-    let mut events = token.open(&agent, "GET", "/v1/event/stream?namespace=*", "").await.unwrap();
-    let hidden = run_in(&agent, &root, "hidden").await;
-    run_in(&agent, &root, "mine").await;
-    assert!(!events.until("mine-job").await.contains("hidden"));
+    let mut events = token.open_stream(&agent, "GET", "/v1/event/stream?namespace=*", "").await.unwrap();
+    let hidden = run_in_namespace(&agent, &root, "hidden").await;
+    run_in_namespace(&agent, &root, "mine").await;
+    assert!(!events.read_until("mine-job").await.contains("hidden"));
 
     let node_allocations = format!("node/{}/allocations", hidden["NodeID"].as_str().unwrap());
     for list in [
@@ -82,18 +82,18 @@ async fn a_token_finds_nothing_of_another_namespace() {
         // The management token goes first, so its response is in the cache.
         let path = format!("/v1/{list}?namespace=*");
         assert!(root.get(&agent, &path).await.to_string().contains("hidden"), "{list}");
-        let seen = token.get(&agent, &path).await.to_string();
-        assert!(seen.contains("mine") && !seen.contains("hidden"), "{list}: {seen}");
+        let visible = token.get(&agent, &path).await.to_string();
+        assert!(visible.contains("mine") && !visible.contains("hidden"), "{list}: {visible}");
     }
-    let (id, all) = (hidden["ID"].as_str().unwrap(), "?namespace=*");
-    assert_eq!(token.get(&agent, &format!("/v1/allocations{all}&prefix={}", &id[..8])).await, json!([]));
+    let (id, all_namespaces) = (hidden["ID"].as_str().unwrap(), "?namespace=*");
+    assert_eq!(token.get(&agent, &format!("/v1/allocations{all_namespaces}&prefix={}", &id[..8])).await, json!([]));
     for (path, body) in [
         ("search", json!({"Prefix": &id[..8], "Context": "allocs"})),
         ("search", json!({"Prefix": "hid", "Context": "all"})),
         ("search/fuzzy", json!({"Text": "hidden", "Context": "all"})),
         ("jobs/statuses", json!({"Jobs": [{"Namespace": "hidden", "ID": "hidden-job"}]})),
     ] {
-        let path = format!("/v1/{path}{all}");
+        let path = format!("/v1/{path}{all_namespaces}");
         let leaks = |found: Value| found.to_string().contains("hidden") || found.to_string().contains(id);
         assert!(leaks(root.put(&agent, &path, &body).await) && !leaks(token.put(&agent, &path, &body).await), "{body}");
     }
@@ -108,38 +108,39 @@ async fn a_token_finds_nothing_of_another_namespace() {
         ("/v1/volume/host/create?namespace=mine", json!({"Volume": {"Name": "v", "Namespace": "hidden"}})),
         (&format!("/v1/allocation/{id}/stop?namespace=mine"), Value::Null),
     ] {
-        assert!(refusal(&agent, &token, "PUT", path, body).await.contains("\"hidden\""), "{path}");
+        assert!(assert_denied(&agent, &token, "PUT", path, body).await.contains("\"hidden\""), "{path}");
     }
-    refusal(&agent, &token, "GET", "/v1/client/journal?job=hidden-job&namespace=*", Value::Null).await;
+    assert_denied(&agent, &token, "GET", "/v1/client/journal?job=hidden-job&namespace=*", Value::Null).await;
 
     let mut with_volume = job("x", "mine");
     with_volume["TaskGroups"][0]["Volumes"] = json!({"v": {"Name": "v", "Type": "host", "Source": "data"}});
-    let text = refusal(&agent, &token, "PUT", "/v1/jobs", json!({"Job": with_volume})).await;
+    let text = assert_denied(&agent, &token, "PUT", "/v1/jobs", json!({"Job": with_volume})).await;
     assert!(text.contains("mount-readwrite"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_token_is_refused_on_servers_and_clients_and_its_streams_end() {
+async fn deleted_token_is_rejected_on_servers_and_clients_and_its_streams_close() {
     let mut servers = [server("s1", 1, "")];
     let mut node = client("c1", &servers);
     for agent in [&mut servers[0], &mut node] {
-        agent.file("agent.hcl", &(std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap() + ENABLED));
+        agent
+            .write_file("agent.hcl", &(std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap() + ACL_ENABLED));
         agent.restart().await;
     }
     let root = Token::bootstrap(&servers[0]).await;
-    let allocation = run_in(&node, &root, "mine").await;
+    let allocation = run_in_namespace(&node, &root, "mine").await;
     let id = allocation["ID"].as_str().unwrap();
     let writer = root.create(&node, "writer", &["namespace \"mine\" { policy = \"write\" }"]).await;
     let exec = format!("/v1/client/allocation/{id}/exec?task=t&command=%5B%22true%22%5D");
-    assert!(refusal(&node, &writer, "GET", &exec, Value::Null).await.contains("alloc-node-exec"));
+    assert!(assert_denied(&node, &writer, "GET", &exec, Value::Null).await.contains("alloc-node-exec"));
 
-    let token = root.create(&node, "owner", &[&owner_of("mine")]).await;
+    let token = root.create(&node, "owner", &[&owner_policy("mine")]).await;
     let logs = format!("/v1/client/fs/logs/{id}?task=t&type=stdout&follow=true");
     let mut streams = Vec::new();
     for agent in [&servers[0], &node] {
-        refusal(agent, &Token::default(), "GET", &logs, Value::Null).await;
+        assert_denied(agent, &Token::default(), "GET", &logs, Value::Null).await;
         for path in [logs.as_str(), "/v1/event/stream?namespace=mine"] {
-            streams.push(token.open(agent, "GET", path, "").await.unwrap());
+            streams.push(token.open_stream(agent, "GET", path, "").await.unwrap());
         }
     }
     assert!(streams.iter().all(|stream| stream.status == 200 && stream.is_chunked));
@@ -150,11 +151,11 @@ async fn a_deleted_token_is_refused_on_servers_and_clients_and_its_streams_end()
 
     root.send(&servers[0], "DELETE", &format!("/v1/acl/token/{}", token.accessor), &Value::Null).await;
     for stream in &mut streams {
-        stream.rest().await;
+        stream.read_to_end().await;
     }
     assert!(!session.wait_for_exit().await.success());
     for agent in [&servers[0], &node] {
-        refusal(agent, &token, "GET", &logs, Value::Null).await;
+        assert_denied(agent, &token, "GET", &logs, Value::Null).await;
         assert!(![&token.secret, &root.secret].iter().any(|secret| agent.log().contains(*secret)));
     }
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use nomadd_tests::Agent;
 use nomadd_tests::agent::{binary, free_port};
-use nomadd_tests::ctl::value;
+use nomadd_tests::ctl::parse_value;
 
 use super::cli_jobs::transcript::Session;
 
@@ -13,59 +13,59 @@ async fn agent() -> Agent {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_acl_commands_go_as_recorded() {
+async fn acl_commands_match_the_recording() {
     let agent = agent().await;
     let Some(mut session) = Session::open("07-acl", &agent) else { return };
-    session.play(&[1, 2, 3, 4]).await;
+    session.replay(&[1, 2, 3, 4]).await;
     for (number, token) in [(5, "ffffffff-aaaa-bbbb-cccc-dddddddddddd"), (6, "nonsense")] {
         session.token = token.to_owned();
-        session.play(&[number]).await;
+        session.replay(&[number]).await;
     }
     session.token.clear();
-    let root = value(&session.play_on(7, "", &[]).await, "Secret ID");
-    session.play_on(8, "", &["-"]).await;
+    let root = parse_value(&session.replay_with(7, "", &[]).await, "Secret ID");
+    session.replay_with(8, "", &["-"]).await;
     session.token = root.clone();
-    session.play(&[9, 11, 12, 13, 14, 18, 19, 20]).await;
-    session.play_until_match(10, "", &[]).await;
-    session.play_on(15, "", &["-"]).await;
-    let created = session.play_on(21, "", &[]).await;
-    let (accessor, reader) = (value(&created, "Accessor ID"), value(&created, "Secret ID"));
-    session.play(&[22, 24, 31]).await;
-    let json: serde_json::Value = serde_json::from_str(&session.play_on(27, "", &["-"]).await).unwrap();
+    session.replay(&[9, 11, 12, 13, 14, 18, 19, 20]).await;
+    session.replay_until_match(10, "", &[]).await;
+    session.replay_with(15, "", &["-"]).await;
+    let created = session.replay_with(21, "", &[]).await;
+    let (accessor, reader) = (parse_value(&created, "Accessor ID"), parse_value(&created, "Secret ID"));
+    session.replay(&[22, 24, 31]).await;
+    let json: serde_json::Value = serde_json::from_str(&session.replay_with(27, "", &["-"]).await).unwrap();
     assert_eq!(json["Policies"], serde_json::json!(["reader"]));
-    session.play_on(28, "", &["Name", "Bootstrap", "reader", "short", "j "]).await;
-    session.play_on(29, &accessor, &[]).await;
-    session.play_on(32, &accessor, &[]).await;
-    let role = value(&session.play_on(33, "", &[]).await, "ID");
-    session.play(&[34, 38, 39]).await;
-    session.play_on(35, &role, &[]).await;
-    let developer = value(&session.play_on(37, "", &[]).await, "Secret ID");
+    session.replay_with(28, "", &["Name", "Bootstrap", "reader", "short", "j "]).await;
+    session.replay_with(29, &accessor, &[]).await;
+    session.replay_with(32, &accessor, &[]).await;
+    let role = parse_value(&session.replay_with(33, "", &[]).await, "ID");
+    session.replay(&[34, 38, 39]).await;
+    session.replay_with(35, &role, &[]).await;
+    let developer = parse_value(&session.replay_with(37, "", &[]).await, "Secret ID");
 
     let allocation = nomadd_tests::until("the task runs", || async {
         let rows = session.ctl(&["job", "allocs", "sleep"], "").await.rows("ID ");
         rows.iter().find(|row| row["Status"] == "running").map(|row| row["ID"].clone()).ok_or(rows)
     })
     .await;
-    assert_eq!(session.ctl(&["alloc", "exec", &allocation, "/bin/echo", "hi"], "").await.ok(), "hi\n");
+    assert_eq!(session.ctl(&["alloc", "exec", &allocation, "/bin/echo", "hi"], "").await.expect_ok(), "hi\n");
     session.token = reader.clone();
-    session.play(&[40, 41, 43, 45, 46, 49]).await;
-    session.play_on(47, &allocation, &[]).await;
-    assert_eq!(session.ctl(&["acl", "policy", "self", "-o", "name"], "").await.ok(), "reader\n");
+    session.replay(&[40, 41, 43, 45, 46, 49]).await;
+    session.replay_with(47, &allocation, &[]).await;
+    assert_eq!(session.ctl(&["acl", "policy", "self", "-o", "name"], "").await.expect_ok(), "reader\n");
     session.token = developer;
-    session.play(&[50]).await;
+    session.replay(&[50]).await;
     session.token.clear();
-    session.play_on(52, &reader, &[]).await;
+    session.replay_with(52, &reader, &[]).await;
     session.token = root.clone();
-    session.play_on(53, &accessor, &[]).await;
+    session.replay_with(53, &accessor, &[]).await;
     session.token = reader;
-    session.play(&[54]).await;
+    session.replay(&[54]).await;
     session.token = root;
-    session.play(&[55]).await;
-    session.play_on(56, &role, &[]).await;
+    session.replay(&[55]).await;
+    session.replay_with(56, &role, &[]).await;
 }
 
 /// Runs a command line, split at spaces, with a token.
-async fn run(agent: &Agent, token: &str, line: &str) -> nomadd_tests::ctl::Finished {
+async fn run(agent: &Agent, token: &str, line: &str) -> nomadd_tests::ctl::CommandOutput {
     agent.ctl(&[vec!["-token", token], line.split(' ').collect()].concat()).await
 }
 
@@ -73,9 +73,9 @@ async fn run(agent: &Agent, token: &str, line: &str) -> nomadd_tests::ctl::Finis
 async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
     let agent = agent().await;
     let root = "0b5c2a0e-7c55-4a6b-9d0e-3f1f6f2c8a11";
-    agent.file("secret", &format!("\u{feff}{root}\r\n"));
-    assert_eq!(value(&agent.ctl(&["acl", "bootstrap", "secret"]).await.ok(), "Secret ID"), root);
-    let admin = async |line: &str| run(&agent, root, line).await.ok();
+    agent.write_file("secret", &format!("\u{feff}{root}\r\n"));
+    assert_eq!(parse_value(&agent.ctl(&["acl", "bootstrap", "secret"]).await.expect_ok(), "Secret ID"), root);
+    let admin = async |line: &str| run(&agent, root, line).await.expect_ok();
 
     let script = r#"set -e; openssl genrsa -out key.pem 2048; openssl rsa -in key.pem -pubout -out public.pem
         encode() { basenc -w0 --base64url | tr -d =; }
@@ -86,38 +86,40 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
     assert!(output.status.success(), "{output:?}");
     let key = std::fs::read_to_string(agent.path().join("public.pem")).unwrap();
     let config = serde_json::json!({ "JWTValidationPubKeys": [key], "BoundAudiences": ["nomad"], "ClaimMappings": { "team": "team" } });
-    agent.file("method.json", &config.to_string());
-    agent.file("policy.hcl", "kv \"app/*\" {\n  policy = \"read\"\n}\n");
+    agent.write_file("method.json", &config.to_string());
+    agent.write_file("policy.hcl", "kv \"app/*\" {\n  policy = \"read\"\n}\n");
     admin("acl policy apply keys policy.hcl").await;
-    let role = value(&admin("acl role create -name=team -policy=keys").await, "ID");
-    assert_eq!(value(&admin(&format!("acl role update -name=ops {role}")).await, "Policies"), "keys");
-    assert_eq!(value(&admin("acl role info -by-name ops").await, "ID"), role);
+    let role = parse_value(&admin("acl role create -name=team -policy=keys").await, "ID");
+    assert_eq!(parse_value(&admin(&format!("acl role update -name=ops {role}")).await, "Policies"), "keys");
+    assert_eq!(parse_value(&admin("acl role info -by-name ops").await, "ID"), role);
     admin("acl auth-method create -name=ci -type=jwt -max-token-ttl=10m -token-locality=local -config @method.json")
         .await;
-    assert!(agent.ctl(&["login", "-login-token", "@jwt"]).await.code(1).err.contains("no default auth method"));
-    assert_eq!(value(&admin("acl auth-method update -default ci").await, "Max Token TTL"), "10m0s");
-    let rule = value(&admin("acl binding-rule create -auth-method=ci -bind-type=role -bind-name=none").await, "ID");
+    assert!(agent.ctl(&["login", "-login-token", "@jwt"]).await.code(1).stderr.contains("no default auth method"));
+    assert_eq!(parse_value(&admin("acl auth-method update -default ci").await, "Max Token TTL"), "10m0s");
+    let rule =
+        parse_value(&admin("acl binding-rule create -auth-method=ci -bind-type=role -bind-name=none").await, "ID");
     agent.ctl(&["login", "-login-token", "@jwt"]).await.code(1);
     admin(&format!("acl binding-rule update -bind-name=${{value.team}} {rule}")).await;
-    let token = value(&run(&agent, "stale", "login -login-token @jwt").await.ok(), "Secret ID");
+    let token = parse_value(&run(&agent, "stale", "login -login-token @jwt").await.expect_ok(), "Secret ID");
 
     admin("kv put -flags=7 app/a#b blue").await;
     admin("kv put other hunter2").await;
-    assert_eq!(run(&agent, &token, "kv get app/a#b").await.ok(), "blue\n");
-    assert!(run(&agent, &token, "kv get other").await.code(1).err.contains("Permission denied"));
+    assert_eq!(run(&agent, &token, "kv get app/a#b").await.expect_ok(), "blue\n");
+    assert!(run(&agent, &token, "kv get other").await.code(1).stderr.contains("Permission denied"));
     run(&agent, &token, "kv put app/a#b red").await.code(1);
-    agent.file("template", "{{ key \"app/a#b\" }} {{ keyOrDefault \"app/none\" \"x\" }} {{ len (tree \"app\") }}");
+    agent
+        .write_file("template", "{{ key \"app/a#b\" }} {{ keyOrDefault \"app/none\" \"x\" }} {{ len (tree \"app\") }}");
     assert_eq!(admin("template render template").await, "blue x 1");
-    assert!(run(&agent, root, "kv put -cas app/a#b red").await.code(1).err.contains("CAS failed"));
+    assert!(run(&agent, root, "kv put -cas app/a#b red").await.code(1).stderr.contains("CAS failed"));
     let export = admin("kv export app/").await;
     assert_eq!(export, "[\n\t{\n\t\t\"key\": \"app/a#b\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"Ymx1ZQ==\"\n\t}\n]\n");
-    agent.file("export.json", &export);
+    agent.write_file("export.json", &export);
     admin("kv delete -recurse app/").await;
     assert_eq!(admin("kv import -prefix copy @export.json").await, "Imported: copy/app/a#b\n");
     assert_eq!(admin("kv get -keys").await, "copy/\nother\n");
     assert_eq!(admin("kv get -recurse copy").await, "copy/app/a#b:blue\n");
 
-    let url = run(&agent, &token, "ui -authenticate -show-url").await.ok();
+    let url = run(&agent, &token, "ui -authenticate -show-url").await.expect_ok();
     assert!(url.contains("?ott=") && !url.contains(&token), "{url}");
     admin("var put app password=hunter2").await;
     admin("operator debug -duration=1s -interval=1s -event-topic=all -event-index=1 -output=debug").await;
@@ -134,13 +136,13 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: installs npm's oidc-provider"]
-async fn login_takes_a_browser_through_a_real_oidc_provider() {
+async fn login_completes_the_browser_flow_of_a_real_oidc_provider() {
     let agent = agent().await;
-    let root = value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
+    let root = parse_value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
     let (port, callback) = (free_port().to_string(), format!("localhost:{}", free_port()));
     let redirect = format!("http://{callback}/oidc/callback");
-    agent.file("package.json", "{}");
-    agent.file("provider.mjs", &include_str!("login/provider.mjs").replace("${issuer}/callback", &redirect));
+    agent.write_file("package.json", "{}");
+    agent.write_file("provider.mjs", &include_str!("login/provider.mjs").replace("${issuer}/callback", &redirect));
     let install = ["install", "--ignore-scripts", "--no-audit", "--no-fund", "oidc-provider@9.16.1"];
     let installed = Command::new("npm").args(install).current_dir(agent.path()).output().unwrap();
     assert!(installed.status.success(), "{installed:?}");
@@ -152,19 +154,19 @@ async fn login_takes_a_browser_through_a_real_oidc_provider() {
         "OIDCDiscoveryURL": format!("http://127.0.0.1:{port}"), "OIDCClientID": "nomad", "OIDCClientSecret": "client-secret",
         "OIDCEnablePKCE": true, "BoundAudiences": ["nomad"], "AllowedRedirectURIs": [redirect],
     });
-    agent.file("sso.json", &config.to_string());
+    agent.write_file("sso.json", &config.to_string());
     for line in [
         "acl auth-method create -name=sso -type=OIDC -max-token-ttl=1h -token-locality=local -config @sso.json",
         "acl auth-method update -default sso",
         "acl binding-rule create -auth-method=sso -bind-type=management",
     ] {
-        assert!(!run(&agent, &root, line).await.ok().contains("client-secret"));
+        assert!(!run(&agent, &root, line).await.expect_ok().contains("client-secret"));
     }
-    agent.file("browser", "curl --silent --location --noproxy '*' --cookie '' --output page \"$1\"\n");
+    agent.write_file("browser", "curl --silent --location --noproxy '*' --cookie '' --output page \"$1\"\n");
     let mut login = tokio::process::Command::new(binary("nomadctl"));
     login.args(["login", "-address", &agent.address(), "-oidc-callback-addr", &callback]);
     let output = login.env("BROWSER", "sh browser").current_dir(agent.path()).kill_on_drop(true).output().await;
-    let printed = nomadd_tests::ctl::Finished::from(output.unwrap()).ok();
+    let printed = nomadd_tests::ctl::CommandOutput::from(output.unwrap()).expect_ok();
     assert!(printed.starts_with("Successfully logged in via OIDC and sso\n"), "{printed}");
-    assert!(run(&agent, &value(&printed, "Secret ID"), "acl token list").await.ok().contains("OIDC-sso"));
+    assert!(run(&agent, &parse_value(&printed, "Secret ID"), "acl token list").await.expect_ok().contains("OIDC-sso"));
 }

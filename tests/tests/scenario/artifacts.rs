@@ -7,7 +7,7 @@ use std::process::Command;
 
 use nomadd_tests::Agent;
 
-use super::containers::{events, output, run, until_status};
+use super::containers::{run_for_output, run_job, task_events, until_status};
 use super::jobs;
 
 /// Serves these bytes at every path to requests with the header `X-Token: hunter2`, and returns the address.
@@ -31,18 +31,18 @@ fn job(name: &str, script: &str, blocks: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_finds_its_artifacts_and_a_failed_one_is_an_event_without_secrets() {
+async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
     let agent =
         Agent::start(&["-dev"], "client {\n  artifact {\n    decompression_size_limit = \"1MB\"\n  }\n}\n").await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let pack =
         |script: &str| Command::new("sh").args(["-c", script]).current_dir(agent.path()).output().unwrap().stdout;
     let app = serve(pack(
         "mkdir app-1 && printf '#!/bin/sh\\necho unpacked\\n' > app-1/tool && chmod +x app-1/tool && tar cz app-1",
     ));
     let (text, bomb) = (serve(b"abc".to_vec()), serve(pack("head -c 2000000 /dev/zero | gzip")));
-    let block = |source: &str, more: &str| {
-        format!("artifact {{\n  source = \"{source}\"\n  headers {{\n    X-Token = \"hunter2\"\n  }}\n  {more}\n}}\n")
+    let block = |source: &str, extra: &str| {
+        format!("artifact {{\n  source = \"{source}\"\n  headers {{\n    X-Token = \"hunter2\"\n  }}\n  {extra}\n}}\n")
     };
     let blocks = [
         block(&format!("http://{app}/app.tgz//app-*"), "destination = \"local/app\""),
@@ -53,11 +53,11 @@ async fn a_task_finds_its_artifacts_and_a_failed_one_is_an_event_without_secrets
         block(&format!("http://{text}/key"), "destination = \"secrets/own\"\n  mode = \"file\""),
     ];
     let script = "local/app/tool; cat $NOMAD_ALLOC_DIR/data/t.txt secrets/own";
-    assert_eq!(output(&agent, "good", &job("good", script, &blocks.concat())).await.trim(), "unpacked\nabcabc");
+    assert_eq!(run_for_output(&agent, "good", &job("good", script, &blocks.concat())).await.trim(), "unpacked\nabcabc");
 
     let program = block(&format!("http://{}/app.sh", serve(b"#!/bin/sh\necho ran\n".to_vec())), "");
     let direct = job("direct", "", &program).replace("command = \"/bin/sh\"", "command = \"local/app.sh\"");
-    assert_eq!(output(&agent, "direct", &direct).await.trim(), "ran");
+    assert_eq!(run_for_output(&agent, "direct", &direct).await.trim(), "ran");
 
     for (name, source, reason) in [
         (
@@ -67,9 +67,9 @@ async fn a_task_finds_its_artifacts_and_a_failed_one_is_an_event_without_secrets
         ),
         ("bomb", format!("http://{bomb}/f.gz"), "client.artifact.decompression_size_limit"),
     ] {
-        run(&agent, name, &job(name, "true", &block(&source, ""))).await;
+        run_job(&agent, name, &job(name, "true", &block(&source, ""))).await;
         let allocation = until_status(&agent, name, "failed").await;
-        let events = events(&allocation);
+        let events = task_events(&allocation);
         assert!(events.contains("Failed Artifact Download") && events.contains(reason), "{events}");
         assert!(!allocation["TaskStates"].to_string().contains("hunter2"), "{events}");
         let files = agent.get(&format!("/v1/client/fs/ls/{}?path=t/local", allocation["ID"].as_str().unwrap())).await;
@@ -77,7 +77,7 @@ async fn a_task_finds_its_artifacts_and_a_failed_one_is_an_event_without_secrets
     }
     assert!(!agent.log().contains("hunter2"));
 
-    agent.file("local.nomad.hcl", &job("local", "true", &block("file:///etc/passwd", "")));
+    agent.write_file("local.nomad.hcl", &job("local", "true", &block("file:///etc/passwd", "")));
     let refused = agent.ctl(&["job", "run", "local.nomad.hcl"]).await.code(1);
-    assert!(refused.err.contains("download not supported for scheme 'file'"), "{refused:?}");
+    assert!(refused.stderr.contains("download not supported for scheme 'file'"), "{refused:?}");
 }

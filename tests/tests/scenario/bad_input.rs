@@ -42,12 +42,12 @@ async fn connections_over_the_limit_are_rejected_with_a_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn broken_requests_are_answered_and_change_nothing() {
+async fn malformed_requests_get_an_error_and_change_nothing() {
     let agent = Agent::dev().await;
     let before = agent.get("/v1/jobs").await;
     let deep = "[".repeat(100_000);
     let long = format!(r#"{{"Canonicalize": true, "JobHCL": "job \"{}\" {{\n}}"}}"#, "x".repeat(1100));
-    for (method, path, body, status, part) in [
+    for (method, path, body, status, fragment) in [
         ("PUT", "/v1/jobs", "{", 400, "unexpected EOF"),
         ("PUT", "/v1/jobs", "{\"Job\":5}", 400, "expected an object"),
         ("PUT", "/v1/jobs", deep.as_str(), 400, "expected an object"),
@@ -71,7 +71,7 @@ async fn broken_requests_are_answered_and_change_nothing() {
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         assert!(
-            response.starts_with(&format!("HTTP/1.1 {status} ")) && response.contains(part),
+            response.starts_with(&format!("HTTP/1.1 {status} ")) && response.contains(fragment),
             "{method} {path}: {response}"
         );
     }
@@ -80,62 +80,65 @@ async fn broken_requests_are_answered_and_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_driver_refuses_is_shown_in_the_job_file() {
+async fn driver_config_errors_point_into_the_job_file() {
     let agent = Agent::dev().await;
     let job = jobs::batch("wrong", 1, "exit 0");
-    for (right, wrong) in [("command", "comand"), ("raw_exec", "rawexec")] {
-        let text = job.replace(right, wrong);
-        agent.file("wrong.nomad.hcl", &text);
-        let line = text.lines().position(|line| line.contains(wrong)).unwrap() + 1;
-        let (location, hint) = (format!("\nwrong.nomad.hcl:{line},"), format!("did you mean {right:?}?\n  {line} | "));
+    for (valid, misspelled) in [("command", "comand"), ("raw_exec", "rawexec")] {
+        let text = job.replace(valid, misspelled);
+        agent.write_file("wrong.nomad.hcl", &text);
+        let line = text.lines().position(|line| line.contains(misspelled)).unwrap() + 1;
+        let (location, hint) = (format!("\nwrong.nomad.hcl:{line},"), format!("did you mean {valid:?}?\n  {line} | "));
         for (command, code) in [("validate", 1), ("plan", 255), ("run", 1)] {
             let refused = agent.ctl(&["job", command, "wrong.nomad.hcl"]).await.code(code);
-            assert!(refused.err.contains(&location) && refused.err.contains(&hint), "{command}: {refused:?}");
+            assert!(refused.stderr.contains(&location) && refused.stderr.contains(&hint), "{command}: {refused:?}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn links_and_pipes_of_a_job_lead_nowhere() {
+async fn fs_api_rejects_escaping_symlinks_and_fifos() {
     let agent = Agent::dev().await;
     let script = "cd $NOMAD_ALLOC_DIR; mkfifo pipe; ln -s /etc/passwd link; ln -s / root; touch done; exec sleep 600";
-    agent.file("esc.nomad.hcl", &jobs::job("esc", "service", 1, "", script));
-    agent.ctl(&["job", "run", "-detach", "esc.nomad.hcl"]).await.ok();
-    let all =
-        agent.allocations_until("esc", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
-    let id = all[0]["ID"].as_str().unwrap();
+    agent.write_file("esc.nomad.hcl", &jobs::job("esc", "service", 1, "", script));
+    agent.ctl(&["job", "run", "-detach", "esc.nomad.hcl"]).await.expect_ok();
+    let allocations = agent
+        .wait_for_allocations("esc", "the task runs", |allocations| {
+            allocations.iter().any(|allocation| allocation["ClientStatus"] == "running")
+        })
+        .await;
+    let id = allocations[0]["ID"].as_str().unwrap();
     nomadd_tests::until("the task has created the files", || async {
         let listed = agent.ctl(&["alloc", "fs", id, "alloc/"]).await;
-        if listed.out.contains("done") { Ok(()) } else { Err(listed) }
+        if listed.stdout.contains("done") { Ok(()) } else { Err(listed) }
     })
     .await;
-    for (path, part) in [
+    for (path, fragment) in [
         ("alloc/pipe", "FIFO"),
         ("alloc/link", "escapes the alloc directory"),
         ("alloc/root/etc/passwd", "escapes the alloc directory"),
         ("../../../etc/passwd", "escapes the alloc directory"),
     ] {
         let refused = agent.ctl(&["alloc", "fs", id, path]).await.code(1);
-        assert!(refused.err.contains(part) && !refused.out.contains("root:"), "{path}: {refused:?}");
+        assert!(refused.stderr.contains(fragment) && !refused.stdout.contains("root:"), "{path}: {refused:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_id_ends_like_a_path_of_the_api_is_shown_and_stopped() {
+async fn job_id_ending_like_an_api_path_can_be_read_and_stopped() {
     let agent = Agent::dev().await;
     for id in ["a/summary", "a/allocations", "a/periodic/force", "a/versions/1/tag"] {
-        agent.file("job.nomad.hcl", &jobs::service(id, 0, "", "exit 0"));
-        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.ok();
-        let path = format!("/v1/job/{}", nomadd_api::segment(id));
+        agent.write_file("job.nomad.hcl", &jobs::service(id, 0, "", "exit 0"));
+        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.expect_ok();
+        let path = format!("/v1/job/{}", nomadd_api::encode_path_segment(id));
         assert_eq!(agent.get(&path).await["ID"], id);
         assert_eq!(agent.get(&format!("{path}/summary")).await["JobID"], id);
-        agent.ctl(&["job", "stop", "-detach", id]).await.ok();
+        agent.ctl(&["job", "stop", "-detach", id]).await.expect_ok();
         assert_eq!(agent.get(&path).await["Stop"], true);
     }
 }
 
 #[test]
-fn a_configuration_without_an_end_is_refused() {
+fn unbounded_configuration_file_is_rejected() {
     let mut validate = std::process::Command::new(nomadd_tests::agent::binary("nomadd"));
     let output = validate.args(["config", "validate", "/dev/zero"]).output().unwrap();
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use nomadd_api::Request;
 use nomadd_tests::agent::{binary, free_port};
-use nomadd_tests::machine::{Disk, Hardware, Initrd, Kernel, Machine, Reboot, api, available};
-use nomadd_tests::wait::until_within;
+use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, Vm, VmConfig, api_client, is_available};
+use nomadd_tests::wait::until_with_timeout;
 use serde_json::{Value, json};
 
 /// The timeout of each step on an emulated machine on a busy host.
@@ -24,44 +24,44 @@ echo \"the agent ended with $?\"
 sleep 1000000";
 
 /// Prints the kernel's view of the task and its cgroup.
-const TASK: &str = "of=/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)
+const TASK_SCRIPT: &str = "of=/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)
 for file in cpu.max io.max pids.max memory.max memory.swap.max; do echo $file $(cat $of/$file); done
 echo nice $(cut -d' ' -f19 /proc/self/stat), files $(ulimit -Sn) $(ulimit -Hn)";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
-    if !available() {
+async fn all_task_limits_are_applied_on_cgroup_v2() {
+    if !is_available() {
         return;
     }
     let (directory, kernel, port) = (tempfile::tempdir().unwrap(), Kernel::find(), free_port());
     let mut initrd = Initrd::new(&kernel, INIT_SCRIPT);
-    initrd.program("bin/nomadd", &binary("nomadd"));
-    initrd.program("bin/nomadd-executor", &binary("nomadd-executor"));
-    initrd.program("bin/nomadd-launcher", &binary("nomadd-launcher"));
-    initrd.file("etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
-    initrd.file("etc/group", b"root:x:0:\nnogroup:x:65534:\n");
-    initrd.file("etc/agent.hcl", AGENT.as_bytes());
+    initrd.add_binary("bin/nomadd", &binary("nomadd"));
+    initrd.add_binary("bin/nomadd-executor", &binary("nomadd-executor"));
+    initrd.add_binary("bin/nomadd-launcher", &binary("nomadd-launcher"));
+    initrd.add_file("etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
+    initrd.add_file("etc/group", b"root:x:0:\nnogroup:x:65534:\n");
+    initrd.add_file("etc/agent.hcl", AGENT.as_bytes());
     let archive = directory.path().join("initrd");
     initrd.write(&archive);
     let disk = Disk::ext4(640, directory.path());
-    let hardware = Hardware {
+    let hardware = VmConfig {
         kernel: kernel.image(),
         initrd: archive,
-        append: String::new(),
-        memory: 768,
+        kernel_args: String::new(),
+        memory_mib: 768,
         disks: vec![disk.attach(directory.path())],
         images: Vec::new(),
         processors: 1,
-        reboot: Reboot::Ends,
-        forwards: vec![(port, 4646)],
+        reboot: OnReboot::PowerOff,
+        port_forwards: vec![(port, 4646)],
     };
-    let machine = Machine::boot(&hardware, &directory.path().join("console"));
-    let ask = async |request: Request| {
-        let result = tokio::time::timeout(Duration::from_secs(20), api(port).call::<Value>(request)).await;
+    let machine = Vm::boot(&hardware, &directory.path().join("console"));
+    let call_api = async |request: Request| {
+        let result = tokio::time::timeout(Duration::from_secs(20), api_client(port).call::<Value>(request)).await;
         result.map_err(|_| "no response".to_owned())?.map(|response| response.value).map_err(|error| error.to_string())
     };
-    let node = until_within(TIMEOUT, "the node is ready", || async {
-        let nodes = ask(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.console_tail()))?;
+    let node = until_with_timeout(TIMEOUT, "the node is ready", || async {
+        let nodes = call_api(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.console_tail()))?;
         if nodes[0]["Status"] == "ready" {
             Ok(nodes[0]["ID"].clone())
         } else {
@@ -69,9 +69,9 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         }
     })
     .await;
-    let node = until_within(TIMEOUT, "the node can be read", || async {
-        let shown = ask(Request::get(format!("/v1/node/{}", node.as_str().unwrap()))).await?;
-        if shown["ID"] == node { Ok(shown) } else { Err(shown.to_string()) }
+    let node = until_with_timeout(TIMEOUT, "the node can be read", || async {
+        let detail = call_api(Request::get(format!("/v1/node/{}", node.as_str().unwrap()))).await?;
+        if detail["ID"] == node { Ok(detail) } else { Err(detail.to_string()) }
     })
     .await;
     assert_eq!(node["Attributes"]["os.cgroups.version"], "2", "{node}");
@@ -80,11 +80,11 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     let mhz_per_core = cpu["CpuShares"].as_u64().unwrap() / cpu["TotalCpuCores"].as_u64().unwrap();
 
     let config = json!({
-        "command": "/bin/sh", "args": ["-c", TASK], "cpu_hard_limit": true, "pids_limit": 30, "nice": 4,
+        "command": "/bin/sh", "args": ["-c", TASK_SCRIPT], "cpu_hard_limit": true, "pids_limit": 30, "nice": 4,
         "ulimit": { "nofile": "100:200" }, "io_weight": 50,
         "io_write_bandwidth_max": { "/data": "5M" }, "io_read_iops_max": { "/dev/vda": 900 },
     });
-    let output_of = async |driver: &str, config: &Value| {
+    let run_task = async |driver: &str, config: &Value| {
         let job = json!({ "Job": {
             "ID": driver, "Name": driver, "Type": "batch", "Datacenters": ["*"],
             "TaskGroups": [{
@@ -93,32 +93,32 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
                     "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1 } }],
             }],
         } });
-        until_within(TIMEOUT, "the job is registered", || async {
-            let taken = ask(Request::put("/v1/jobs").json(&job).unwrap()).await?;
-            if taken["EvalID"].is_string() { Ok(()) } else { Err(taken.to_string()) }
+        until_with_timeout(TIMEOUT, "the job is registered", || async {
+            let registered = call_api(Request::put("/v1/jobs").json(&job).unwrap()).await?;
+            if registered["EvalID"].is_string() { Ok(()) } else { Err(registered.to_string()) }
         })
         .await;
-        let id = until_within(TIMEOUT, "the task is complete", || async {
-            let stubs = ask(Request::get(format!("/v1/job/{driver}/allocations"))).await?;
+        let id = until_with_timeout(TIMEOUT, "the task is complete", || async {
+            let stubs = call_api(Request::get(format!("/v1/job/{driver}/allocations"))).await?;
             assert_ne!(stubs[0]["ClientStatus"], "failed", "{}", stubs[0]["TaskStates"]);
             if stubs[0]["ClientStatus"] == "complete" { Ok(stubs[0]["ID"].clone()) } else { Err(stubs.to_string()) }
         })
         .await;
         let logs = Request::get(format!("/v1/client/fs/logs/{}", id.as_str().unwrap()));
         let mut lines =
-            api(port).lines(logs.query("task", "t").query("type", "stdout").query("plain", true)).await.unwrap();
+            api_client(port).lines(logs.query("task", "t").query("type", "stdout").query("plain", true)).await.unwrap();
         let mut output = Vec::new();
         while let Some(line) = lines.next().await.unwrap() {
             output.push(line);
         }
         output
     };
-    let output = output_of("raw_exec", &config).await;
+    let output = run_task("raw_exec", &config).await;
     let quota = (100 * 1_000_000 / mhz_per_core / 10).max(1000);
     assert_eq!(output[0], format!("cpu.max {quota} 100000"));
     assert!(output[1].contains("riops=900") && output[1].contains("wbps=5000000"), "{output:?}");
     let rest = ["pids.max 30", "memory.max 33554432", "memory.swap.max 0", "nice 4, files 100 200"];
     assert_eq!(output[2..], rest);
     // A container has the same limits at the root of its own cgroup namespace. The machine's root is its ramdisk.
-    assert_eq!(output_of("exec", &config).await, output);
+    assert_eq!(run_task("exec", &config).await, output);
 }

@@ -2,12 +2,12 @@
 
 use nomadd_api::Request;
 use nomadd_tests::agent::free_port;
-use nomadd_tests::cluster::{ExtraConfig, client, server, tls, try_get};
-use nomadd_tests::ctl::{ctl, table};
+use nomadd_tests::cluster::{ExtraConfig, client, server, tls_config, try_get};
+use nomadd_tests::ctl::{ctl, parse_table};
 use nomadd_tests::{Agent, Cluster, until};
 use serde_json::Value;
 
-const SPREAD: &str = r#"job "spread" {
+const SPREAD_JOB: &str = r#"job "spread" {
   group "g" {
     count = 4
     spread {
@@ -29,7 +29,7 @@ const SPREAD: &str = r#"job "spread" {
 "#;
 
 /// The running allocations of a job: id and node, sorted.
-async fn running(agent: &Agent, job: &str) -> Result<Vec<(String, String)>, String> {
+async fn running_allocations(agent: &Agent, job: &str) -> Result<Vec<(String, String)>, String> {
     let stubs = try_get(agent, &format!("/v1/job/{job}/allocations")).await?;
     let running = stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -41,7 +41,7 @@ async fn running(agent: &Agent, job: &str) -> Result<Vec<(String, String)>, Stri
 /// Waits until `count` allocations of a job run, and returns their IDs and nodes, sorted.
 pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(String, String)> {
     until("the allocations run", || async {
-        let found = running(agent, job).await?;
+        let found = running_allocations(agent, job).await?;
         if found.len() == count { Ok(found) } else { Err(format!("{found:?}")) }
     })
     .await
@@ -63,26 +63,26 @@ pub async fn until_members(agent: &Agent, count: usize) {
         let output = agent.ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         let alive = members.iter().filter(|row| row["Status"] == "alive").count();
-        let leading = members.iter().filter(|row| row["Leader"] == "true").count();
-        if (members.len(), alive, leading) == (count, count, 1) { Ok(()) } else { Err(output) }
+        let leaders = members.iter().filter(|row| row["Leader"] == "true").count();
+        if (members.len(), alive, leaders) == (count, count, 1) { Ok(()) } else { Err(output) }
     })
     .await;
 }
 
 /// Runs `server join`, retrying on timeouts, and returns its output.
-pub async fn join_with_retry(server: &Agent, to: &Agent) -> String {
+pub async fn join_with_retry(server: &Agent, target: &Agent) -> String {
     until("the server joins", || async {
-        let output = server.ctl(&["server", "join", &to.serf_address()]).await;
-        if output.code == 0 { Ok(output.out) } else { Err(output) }
+        let output = server.ctl(&["server", "join", &target.serf_address()]).await;
+        if output.code == 0 { Ok(output.stdout) } else { Err(output) }
     })
     .await
 }
 
 /// Waits until a join between two servers fails with this message.
-async fn until_refused(server: &Agent, by: &Agent, message: &str) {
+async fn until_join_fails(server: &Agent, target: &Agent, message: &str) {
     until("the join is rejected", || async {
-        let output = server.ctl(&["server", "join", &by.serf_address()]).await;
-        if output.code == 1 && output.err.contains(message) { Ok(()) } else { Err(output) }
+        let output = server.ctl(&["server", "join", &target.serf_address()]).await;
+        if output.code == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
     })
     .await;
 }
@@ -99,7 +99,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
 
     // The job is submitted through a client's API; its allocations run on both clients.
     let second = &cluster.clients[1];
-    second.file("spread.nomad.hcl", SPREAD);
+    second.write_file("spread.nomad.hcl", SPREAD_JOB);
     second.ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
     let before = until_running(second, "spread", 4).await;
     for name in ["c1", "c2"] {
@@ -112,7 +112,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
         // A client reports a running task shortly before its tunnel to the servers is open.
         until("the log is read", || async {
             let logs = agent.ctl(&["alloc", "logs", id, "t"]).await;
-            if logs.out.contains("hello from spread.g[") { Ok(()) } else { Err(logs) }
+            if logs.stdout.contains("hello from spread.g[") { Ok(()) } else { Err(logs) }
         })
         .await;
         let files = agent.ctl_with_retry(&["alloc", "fs", id, "alloc/logs"]).await;
@@ -122,36 +122,36 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
             .await;
         assert_eq!(output.trim(), "over there");
     }
-    let status = cluster.servers[0].ctl(&["alloc", "status", "-stats", id]).await.ok();
+    let status = cluster.servers[0].ctl(&["alloc", "status", "-stats", id]).await.expect_ok();
     assert!(status.contains("Memory Stats") || status.contains("Memory"), "{status}");
 
     // Every server has the root key by now, so the next leader needs no other.
     let keys = try_get(second, "/.well-known/jwks.json").await.unwrap();
     until("the root key is replicated to the other servers", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
-        let got = logs.iter().filter(|log| log.contains("replicated root keys from another server")).count();
-        if got >= 2 { Ok(()) } else { Err(logs) }
+        let replicated = logs.iter().filter(|log| log.contains("replicated root keys from another server")).count();
+        if replicated >= 2 { Ok(()) } else { Err(logs) }
     })
     .await;
 
     // The leader dies; a write through a follower succeeds, and running tasks are unaffected.
     cluster.servers[leader].kill();
     let follower = &cluster.servers[(leader + 1) % 3];
-    let other = SPREAD.replace("\"spread\"", "\"after\"").replace("count = 4", "count = 2");
-    follower.file("after.nomad.hcl", &other);
+    let second_job = SPREAD_JOB.replace("\"spread\"", "\"after\"").replace("count = 4", "count = 2");
+    follower.write_file("after.nomad.hcl", &second_job);
     until("a follower accepts a write", || async {
-        let ran = follower.ctl(&["job", "run", "-detach", "after.nomad.hcl"]).await;
-        if ran.code == 0 { Ok(()) } else { Err(ran.err) }
+        let submitted = follower.ctl(&["job", "run", "-detach", "after.nomad.hcl"]).await;
+        if submitted.code == 0 { Ok(()) } else { Err(submitted.stderr) }
     })
     .await;
     until_running(follower, "after", 2).await;
     assert_eq!(until_running(follower, "spread", 4).await, before);
-    let new = cluster.leader().await;
-    assert_ne!(new, leader);
+    let new_leader = cluster.leader().await;
+    assert_ne!(new_leader, leader);
     assert_eq!(try_get(second, "/.well-known/jwks.json").await.unwrap(), keys);
-    let follower = (0..3).find(|index| *index != new && *index != leader).unwrap();
+    let follower = (0..3).find(|index| *index != new_leader && *index != leader).unwrap();
     until("the dead server shows as failed", || async {
-        let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
+        let members = parse_table(&cluster.servers[follower].ctl(&["server", "members"]).await.expect_ok(), "Name");
         let name = format!("s{}.global", leader + 1);
         let row = members.iter().find(|row| row["Name"] == name);
         if row.is_some_and(|row| row["Status"] == "failed") { Ok(()) } else { Err(format!("{members:?}")) }
@@ -161,10 +161,10 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     // An operator can remove it before it is reaped.
     let dead = format!("s{}.global", leader + 1);
     let unknown = cluster.servers[follower].ctl(&["server", "force-leave", "s9"]).await.code(0);
-    assert!(unknown.err.contains("No server is named \"s9\""), "{unknown:?}");
-    assert_eq!(cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.code(0).err, "");
+    assert!(unknown.stderr.contains("No server is named \"s9\""), "{unknown:?}");
+    assert_eq!(cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.code(0).stderr, "");
     until_peers(&cluster.servers[follower], 2).await;
-    let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
+    let members = parse_table(&cluster.servers[follower].ctl(&["server", "members"]).await.expect_ok(), "Name");
     assert!(members.iter().any(|row| row["Name"] == dead && row["Status"] == "left"), "{members:?}");
 
     // The old leader restarts and becomes a voter again.
@@ -181,7 +181,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     }
     cluster.leader().await;
     let client = &cluster.clients[0];
-    cluster.ready(client, 2).await;
+    cluster.wait_for_ready_nodes(client, 2).await;
     assert_eq!(until_running(client, "spread", 4).await, before);
     until_running(client, "after", 2).await;
     client.ctl_with_retry(&["job", "stop", "-detach", "spread"]).await;
@@ -189,38 +189,39 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_all_come_back_at_other_addresses_are_a_cluster_again() {
+async fn cluster_recovers_after_all_servers_change_address() {
     let mut cluster = Cluster::form(3, 0).await;
     for server in &mut cluster.servers {
         server.kill();
     }
     for server in &mut cluster.servers {
         let text = std::fs::read_to_string(server.path().join("agent.hcl")).unwrap();
-        let before = std::mem::replace(&mut server.rpc, free_port());
-        server.file("agent.hcl", &text.replace(&format!("rpc = {before}"), &format!("rpc = {}", server.rpc)));
+        let before = std::mem::replace(&mut server.rpc_port, free_port());
+        server
+            .write_file("agent.hcl", &text.replace(&format!("rpc = {before}"), &format!("rpc = {}", server.rpc_port)));
         server.spawn();
     }
     cluster.leader().await;
-    let mut now: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
-    now.sort();
+    let mut new_addresses: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
+    new_addresses.sort();
     until("the peer list has the new addresses", || async {
         let peers = try_get(&cluster.servers[0], "/v1/status/peers").await?;
         let mut peers: Vec<_> = peers.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         peers.sort_unstable();
-        if peers == now { Ok(()) } else { Err(format!("{peers:?}")) }
+        if peers == new_addresses { Ok(()) } else { Err(format!("{peers:?}")) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
+async fn client_on_a_server_that_lost_its_log_uses_the_other_servers() {
     let client = "client {\n  enabled = true\n  network_interface = \"lo\"\n}\n\
         plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
     let mut cluster =
         Cluster::form_with(3, 0, &ExtraConfig { server_preamble: client.to_owned(), ..ExtraConfig::default() }).await;
     let leader = cluster.leader().await;
-    cluster.ready(&cluster.servers[leader], 3).await;
-    cluster.servers[leader].file("spread.nomad.hcl", &SPREAD.replace("count = 4", "count = 3"));
+    cluster.wait_for_ready_nodes(&cluster.servers[leader], 3).await;
+    cluster.servers[leader].write_file("spread.nomad.hcl", &SPREAD_JOB.replace("count = 4", "count = 3"));
     cluster.servers[leader].ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
     let before = until_running(&cluster.servers[leader], "spread", 3).await;
     let lost = (leader + 1) % 3;
@@ -237,7 +238,7 @@ async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     let leader = &cluster.servers[leader];
     leader.ctl_with_retry(&["job", "stop", "-detach", "spread"]).await;
     let all_complete = |found: &[Value]| found.iter().all(|allocation| allocation["ClientStatus"] == "complete");
-    leader.allocations_until("spread", "all allocations are complete", all_complete).await;
+    leader.wait_for_allocations("spread", "all allocations are complete", all_complete).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +252,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
         server.restart().await;
     }
     let failed_join = cluster.servers[1].ctl(&["server", "join", "127.0.0.1:1"]).await.code(1);
-    assert!(failed_join.err.contains("Error joining"), "{}", failed_join.err);
+    assert!(failed_join.stderr.contains("Error joining"), "{}", failed_join.stderr);
     for server in &cluster.servers[1..] {
         assert_eq!(join_with_retry(server, &cluster.servers[0]).await.trim(), "Joined 1 servers successfully");
     }
@@ -263,16 +264,16 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     let address = cluster.servers[next].rpc_address();
     until("the leadership is transferred", || async {
         let leader = &cluster.servers[cluster.leader().await];
-        let moved = leader.ctl(&["operator", "raft", "transfer-leadership", "-peer-address", &address]).await;
-        let is_moved = moved.out.contains("Transferred leadership") && cluster.leader().await == next;
-        if is_moved { Ok(()) } else { Err(moved) }
+        let transfer = leader.ctl(&["operator", "raft", "transfer-leadership", "-peer-address", &address]).await;
+        let is_transferred = transfer.stdout.contains("Transferred leadership") && cluster.leader().await == next;
+        if is_transferred { Ok(()) } else { Err(transfer) }
     })
     .await;
 
     // A server with a duplicate name is rejected with a message.
     let mut duplicate = server("s1", 3, "");
     duplicate.restart().await;
-    until_refused(&duplicate, &cluster.servers[1], "the name s1.global is taken").await;
+    until_join_fails(&duplicate, &cluster.servers[1], "the name s1.global is taken").await;
 
     // A server that leaves gracefully is removed from the voters, and shows as left.
     let code = cluster.servers[next].interrupt();
@@ -280,15 +281,15 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     let remaining = (0..3).find(|index| *index != next).unwrap();
     cluster.leader().await;
     until_peers(&cluster.servers[remaining], 2).await;
-    let left = format!("s{}.global", next + 1);
+    let left_name = format!("s{}.global", next + 1);
     until("the server shows as left", || async {
-        let members = table(&cluster.servers[remaining].ctl(&["server", "members"]).await.ok(), "Name");
-        let is_left = members.iter().any(|row| row["Name"] == left && row["Status"] == "left");
+        let members = parse_table(&cluster.servers[remaining].ctl(&["server", "members"]).await.expect_ok(), "Name");
+        let is_left = members.iter().any(|row| row["Name"] == left_name && row["Status"] == "left");
         if is_left { Ok(()) } else { Err(members) }
     })
     .await;
-    cluster.servers[remaining].ctl(&["server", "force-leave", "-prune", &left]).await.ok();
-    let members = table(&cluster.servers[remaining].ctl(&["server", "members"]).await.ok(), "Name");
+    cluster.servers[remaining].ctl(&["server", "force-leave", "-prune", &left_name]).await.expect_ok();
+    let members = parse_table(&cluster.servers[remaining].ctl(&["server", "members"]).await.expect_ok(), "Name");
     assert_eq!(members.len(), 2, "{members:?}");
     // It is removed from Raft only, so autopilot adds it again. Retry, since an election may make it the leader, which
     // cannot be removed.
@@ -298,14 +299,14 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
         let address = cluster.servers[other].rpc_address();
         let removed =
             cluster.servers[leader].ctl(&["operator", "raft", "remove-peer", "-peer-address", &address]).await;
-        if removed.out.contains("Removed peer with address") { Ok((leader, other)) } else { Err(removed) }
+        if removed.stdout.contains("Removed peer with address") { Ok((leader, other)) } else { Err(removed) }
     })
     .await;
     until_peers(&cluster.servers[leader], 2).await;
     let config =
         cluster.servers[remaining].ctl_with_retry(&["operator", "autopilot", "set-config", "-min-quorum", "3"]).await;
     assert!(config.contains("Configuration updated!"), "{config}");
-    let config = cluster.servers[remaining].ctl(&["operator", "autopilot", "get-config"]).await.ok();
+    let config = cluster.servers[remaining].ctl(&["operator", "autopilot", "get-config"]).await.expect_ok();
     assert!(config.contains("MinQuorum = 3"), "{config}");
     let put =
         Request::put("/v1/operator/autopilot/configuration").json(&serde_json::json!({ "MinQuorum": 0 })).unwrap();
@@ -323,43 +324,43 @@ async fn a_client_drains_before_a_graceful_stop() {
     for client in &mut cluster.clients {
         let file = client.path().join("agent.hcl");
         let text = std::fs::read_to_string(&file).unwrap();
-        let drains = "client {\n  drain_on_shutdown {\n    deadline = \"1m\"\n  }\n";
-        let text = format!("leave_on_interrupt = true\n{}", text.replace("client {\n", drains));
+        let drain_config = "client {\n  drain_on_shutdown {\n    deadline = \"1m\"\n  }\n";
+        let text = format!("leave_on_interrupt = true\n{}", text.replace("client {\n", drain_config));
         std::fs::write(&file, text).unwrap();
         client.kill();
         client.restart().await;
     }
-    cluster.ready(&cluster.servers[0], 2).await;
+    cluster.wait_for_ready_nodes(&cluster.servers[0], 2).await;
     let migrate = "    migrate {\n      max_parallel     = 4\n      min_healthy_time = \"0s\"\n    }\n    task";
-    let file = cluster.servers[0].file("spread.nomad.hcl", &SPREAD.replace("    task", migrate));
-    cluster.servers[0].ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.ok();
+    let file = cluster.servers[0].write_file("spread.nomad.hcl", &SPREAD_JOB.replace("    task", migrate));
+    cluster.servers[0].ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.expect_ok();
     until_running(&cluster.servers[0], "spread", 4).await;
 
     let code = tokio::task::block_in_place(|| cluster.clients[0].interrupt());
     assert_eq!(code, Some(0), "{}", cluster.clients[0].log());
     let running = until_running(&cluster.servers[0], "spread", 4).await;
     assert!(running.iter().all(|(_, node)| node == "c2"), "{running:?}");
-    let nodes = ctl(&server, &["node", "status", "-json"], cluster.servers[0].path()).await.ok();
+    let nodes = ctl(&server, &["node", "status", "-json"], cluster.servers[0].path()).await.expect_ok();
     let nodes: Value = serde_json::from_str(&nodes).unwrap();
-    let left = nodes.as_array().unwrap().iter().find(|node| node["Name"] == "c1").unwrap();
-    assert_eq!((&left["LastDrain"]["Status"], &left["Drain"]), (&"complete".into(), &false.into()), "{left}");
-    assert_eq!(left["SchedulingEligibility"], "ineligible");
+    let drained = nodes.as_array().unwrap().iter().find(|node| node["Name"] == "c1").unwrap();
+    assert_eq!((&drained["LastDrain"]["Status"], &drained["Drain"]), (&"complete".into(), &false.into()), "{drained}");
+    assert_eq!(drained["SchedulingEligibility"], "ineligible");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     let directory = tempfile::tempdir().unwrap();
     let offline_ctl = |arguments: &'static [&'static str]| ctl("http://127.0.0.1:1", arguments, directory.path());
-    offline_ctl(&["tls", "ca", "create"]).await.ok();
-    offline_ctl(&["tls", "cert", "create", "-server"]).await.ok();
-    offline_ctl(&["tls", "cert", "create", "-client"]).await.ok();
-    let key = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.ok();
-    let more = ExtraConfig {
+    offline_ctl(&["tls", "ca", "create"]).await.expect_ok();
+    offline_ctl(&["tls", "cert", "create", "-server"]).await.expect_ok();
+    offline_ctl(&["tls", "cert", "create", "-client"]).await.expect_ok();
+    let key = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.expect_ok();
+    let extra = ExtraConfig {
         server: format!("  encrypt = \"{}\"\n", key.trim()),
-        server_preamble: tls(directory.path(), "server"),
-        client_preamble: tls(directory.path(), "client"),
+        server_preamble: tls_config(directory.path(), "server"),
+        client_preamble: tls_config(directory.path(), "client"),
     };
-    let cluster = Cluster::form_with(3, 1, &more).await;
+    let cluster = Cluster::form_with(3, 1, &extra).await;
     let first = &cluster.servers[0];
 
     // A client without a certificate logs the missing setting, and its node is not registered.
@@ -370,20 +371,20 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
         if log.contains("it accepts only TLS connections: set tls { rpc = true }") { Ok(()) } else { Err(log) }
     })
     .await;
-    cluster.ready(first, 1).await;
+    cluster.wait_for_ready_nodes(first, 1).await;
     assert_eq!(try_get(first, "/v1/nodes").await.unwrap().as_array().map(Vec::len), Some(1));
 
     // A server without the gossip key is rejected too.
-    let mut other = server("s9", 3, "");
-    other.restart().await;
-    until_refused(&other, first, "requires encrypted gossip and this agent has no key: set `encrypt`").await;
+    let mut keyless = server("s9", 3, "");
+    keyless.restart().await;
+    until_join_fails(&keyless, first, "requires encrypted gossip and this agent has no key: set `encrypt`").await;
 
     // The key is rotated while all servers run.
     for server in &cluster.servers {
         until_members(server, 3).await;
     }
-    let next = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.ok();
-    for (operation, key) in [("install", &next), ("use", &next), ("remove", &key)] {
+    let new_key = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.expect_ok();
+    for (operation, key) in [("install", &new_key), ("use", &new_key), ("remove", &key)] {
         // A slow server fails the operation, which can be retried.
         until(operation, || async {
             let output = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
@@ -393,7 +394,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     }
     until("all servers have only the new key", || async {
         let keys = cluster.servers[2].ctl(&["operator", "gossip", "keyring", "list"]).await;
-        let is_changed = keys.out.contains(next.trim()) && !keys.out.contains(key.trim());
+        let is_changed = keys.stdout.contains(new_key.trim()) && !keys.stdout.contains(key.trim());
         if is_changed { Ok(()) } else { Err(keys) }
     })
     .await;
@@ -401,19 +402,19 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stale_answer_says_how_old_it_may_be() {
+async fn stale_reads_report_last_contact() {
     let mut cluster = Cluster::form(3, 1).await;
     let leader = cluster.leader().await;
     let query_meta =
         async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|response| response.meta);
     for (number, server) in cluster.servers.iter().enumerate() {
         until("the query metadata shows a known leader", || async {
-            let leads = cluster.leader().await == number;
+            let is_leader = cluster.leader().await == number;
             let fresh = query_meta(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
             let stale = query_meta(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
-            let is_new = fresh.known_leader && fresh.last_contact == 0;
-            let is_known = stale.known_leader && (!leads || stale.last_contact == 0);
-            if is_new && is_known { Ok(()) } else { Err(format!("{fresh:?} {stale:?}")) }
+            let consistent_ok = fresh.known_leader && fresh.last_contact == 0;
+            let stale_ok = stale.known_leader && (!is_leader || stale.last_contact == 0);
+            if consistent_ok && stale_ok { Ok(()) } else { Err(format!("{fresh:?} {stale:?}")) }
         })
         .await;
     }
@@ -445,7 +446,7 @@ async fn a_server_that_could_bootstrap_joins_the_configured_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_do_not_belong_together_say_so() {
+async fn incompatible_servers_log_why_they_cannot_form_a_cluster() {
     let start = async |name: &str, expect: usize| {
         let mut agent = server(name, expect, "");
         agent.restart().await;

@@ -7,20 +7,24 @@ use serde_json::{Value, json};
 use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_console_hears_of_tags_and_of_jobs_that_are_gone() {
+async fn blocking_queries_see_version_tags_and_purged_jobs() {
     let agent = Agent::dev().await;
     for seconds in [600, 601] {
-        agent.file("web.nomad.hcl", &jobs::service("web", 1, "", &format!("exec sleep {seconds}")));
-        agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
+        agent.write_file("web.nomad.hcl", &jobs::service("web", 1, "", &format!("exec sleep {seconds}")));
+        agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     }
     let api = agent.api();
     let tag = Request::put("/v1/job/web/versions/first/tag").json(&json!({ "Version": 0 })).unwrap();
-    let tagged = api.call::<Value>(tag).await.unwrap().meta.index;
+    let tag_index = api.call::<Value>(tag).await.unwrap().meta.index;
     let versions = api.call::<Value>(Request::get("/v1/job/web/versions")).await.unwrap();
-    assert!(versions.meta.index >= tagged, "{} < {tagged}: a blocking query would miss the tag", versions.meta.index);
+    assert!(
+        versions.meta.index >= tag_index,
+        "{} < {tag_index}: a blocking query would miss the tag",
+        versions.meta.index
+    );
 
-    let list_statuses = async |seen: u64| {
-        let request = Request::get("/v1/jobs/statuses").query("filter", "ID == web").query("index", seen);
+    let list_statuses = async |min_index: u64| {
+        let request = Request::get("/v1/jobs/statuses").query("filter", "ID == web").query("index", min_index);
         api.call::<Value>(request).await.unwrap()
     };
     let mut response = list_statuses(0).await;
@@ -30,5 +34,5 @@ async fn a_console_hears_of_tags_and_of_jobs_that_are_gone() {
             response = list_statuses(response.meta.index).await;
         }
     };
-    tokio::join!(follow, async { agent.ctl(&["job", "stop", "-purge", "web"]).await.ok() });
+    tokio::join!(follow, async { agent.ctl(&["job", "stop", "-purge", "web"]).await.expect_ok() });
 }

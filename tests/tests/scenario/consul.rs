@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nomadd_tests::agent::{DURABLE, free_port};
+use nomadd_tests::agent::{DURABLE_CONFIG, free_port};
 use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -76,12 +76,12 @@ async fn send(address: &str, line: &str, token: &str, body: &str) -> Reply {
 
 #[tokio::test]
 async fn without_acls_writes_are_opt_in_and_reads_block_until_a_change() {
-    let (_closed, api) = start(SERVER_ONLY, "").await;
+    let (_read_only, api) = start(SERVER_ONLY, "").await;
     let refused = send(&api, "PUT /v1/kv/app/a", "", "1").await;
     assert!(refused.status == 403 && refused.body.contains("consul_kv_writes"), "{refused:?}");
     assert_eq!(send(&api, "GET /v1/kv/app/a", "", "").await.status, 404);
 
-    let (_open, api) = start(SERVER_ONLY, "  consul_kv_writes = true\n").await;
+    let (_writable, api) = start(SERVER_ONLY, "  consul_kv_writes = true\n").await;
     assert_eq!(send(&api, "PUT /v1/kv/app/a?cas=0&flags=7", "a-token-of-another-consul", "1").await.body, "true");
     assert_eq!(send(&api, "PUT /v1/kv/app/a?cas=0", "", "2").await.body, "false");
     let read = send(&api, "GET /v1/kv/app/a", "", "").await;
@@ -100,34 +100,34 @@ async fn without_acls_writes_are_opt_in_and_reads_block_until_a_change() {
 
 #[tokio::test]
 async fn with_acls_the_api_serves_only_what_a_token_allows() {
-    let (agent, api) = start(&format!("{DURABLE}acl {{\n  enabled = true\n}}\n"), "").await;
-    let main = agent.address();
+    let (agent, api) = start(&format!("{DURABLE_CONFIG}acl {{\n  enabled = true\n}}\n"), "").await;
+    let nomad_api = agent.address();
     let root = until("ACLs are bootstrapped", || async {
-        let reply = send(&main, "POST /v1/acl/bootstrap", "", "").await;
+        let reply = send(&nomad_api, "POST /v1/acl/bootstrap", "", "").await;
         if reply.status == 200 { Ok(reply.json()["SecretID"].as_str().unwrap().to_owned()) } else { Err(reply) }
     })
     .await;
     let token_with = async |name: &str, rules: &str| {
         let policy = json!({ "Name": name, "Rules": rules }).to_string();
-        let written = send(&main, &format!("POST /v1/acl/policy/{name}"), &root, &policy).await;
+        let written = send(&nomad_api, &format!("POST /v1/acl/policy/{name}"), &root, &policy).await;
         assert_eq!(written.status, 200, "{written:?}");
         let token =
-            send(&main, "POST /v1/acl/token", &root, &json!({ "Type": "client", "Policies": [name] }).to_string())
+            send(&nomad_api, "POST /v1/acl/token", &root, &json!({ "Type": "client", "Policies": [name] }).to_string())
                 .await
                 .json();
         (token["SecretID"].as_str().unwrap().to_owned(), token["AccessorID"].as_str().unwrap().to_owned())
     };
-    let (team, accessor) =
+    let (team_token, accessor) =
         token_with("team", "kv \"app/*\" { policy = \"write\" }\nnamespace \"default\" { policy = \"read\" }").await;
-    let (other, _) = token_with("other", "namespace \"other\" { policy = \"read\" }").await;
+    let (other_token, _) = token_with("other", "namespace \"other\" { policy = \"read\" }").await;
 
     assert_eq!(send(&api, "PUT /v1/kv/secret", &root, "1").await.body, "true");
-    assert_eq!(send(&api, "PUT /v1/kv/app/a", &team, "1").await.body, "true");
-    assert_eq!(send(&api, "GET /v1/kv/?keys", &team, "").await.json(), json!(["app/a"]));
+    assert_eq!(send(&api, "PUT /v1/kv/app/a", &team_token, "1").await.body, "true");
+    assert_eq!(send(&api, "GET /v1/kv/?keys", &team_token, "").await.json(), json!(["app/a"]));
     for (line, token) in [
-        ("GET /v1/kv/secret", team.as_str()),
-        ("PUT /v1/kv/secret", &team),
-        ("DELETE /v1/kv/?recurse", &team),
+        ("GET /v1/kv/secret", team_token.as_str()),
+        ("PUT /v1/kv/secret", &team_token),
+        ("DELETE /v1/kv/?recurse", &team_token),
         ("GET /v1/kv/app/a", ""),
         ("GET /v1/catalog/services", ""),
         ("GET /v1/agent/self", "unknown"),
@@ -136,17 +136,17 @@ async fn with_acls_the_api_serves_only_what_a_token_allows() {
         assert!(reply.status == 403 && reply.body.starts_with("Permission denied"), "{line}: {reply:?}");
     }
 
-    let file = agent.file("web.hcl", SERVICE);
+    let file = agent.write_file("web.hcl", SERVICE);
     agent.ctl_with_retry(&["job", "run", "-detach", "-token", &root, file.to_str().unwrap()]).await;
     until("the service is listed", || async {
-        let reply = send(&api, "GET /v1/health/service/web", &team, "").await;
+        let reply = send(&api, "GET /v1/health/service/web", &team_token, "").await;
         if reply.json()[0]["Service"]["Service"] == "web" { Ok(()) } else { Err(reply) }
     })
     .await;
-    assert_eq!(send(&api, "GET /v1/health/service/web", &other, "").await.json(), json!([]));
-    assert_eq!(send(&main, &format!("DELETE /v1/acl/token/{accessor}"), &root, "").await.status, 200);
+    assert_eq!(send(&api, "GET /v1/health/service/web", &other_token, "").await.json(), json!([]));
+    assert_eq!(send(&nomad_api, &format!("DELETE /v1/acl/token/{accessor}"), &root, "").await.status, 200);
     until("the deleted token is refused", || async {
-        let reply = send(&api, "GET /v1/health/service/web", &team, "").await;
+        let reply = send(&api, "GET /v1/health/service/web", &team_token, "").await;
         if reply.status == 403 { Ok(()) } else { Err(reply) }
     })
     .await;
@@ -154,9 +154,9 @@ async fn with_acls_the_api_serves_only_what_a_token_allows() {
 
 #[tokio::test]
 #[ignore = "slow: needs the consul binary"]
-async fn consuls_command_line_manages_keys() {
+async fn consul_cli_manages_keys() {
     if Command::new("consul").arg("version").env("CHECKPOINT_DISABLE", "1").output().await.is_err() {
-        return nomadd_kept::skip("consul is not installed");
+        return nomadd_testkit::skip("consul is not installed");
     }
     let (agent, api) = start(SERVER_ONLY, "  consul_kv_writes = true\n").await;
     let consul = async |arguments: &str| {
@@ -174,7 +174,7 @@ async fn consuls_command_line_manages_keys() {
     let exported = consul("kv export app").await.unwrap();
     consul("kv delete -recurse app").await.unwrap();
     assert!(consul("kv get app/a").await.unwrap_err().contains("No key exists"));
-    consul(&format!("kv import @{}", agent.file("export.json", &exported).display())).await.unwrap();
+    consul(&format!("kv import @{}", agent.write_file("export.json", &exported).display())).await.unwrap();
     assert_eq!(consul("kv get -recurse app").await.unwrap(), "app/a:one\napp/b/c:two\napp/new:three\n");
     assert_eq!(consul("kv export app").await.unwrap(), exported);
     assert!(consul("lock app/lock true").await.unwrap_err().contains("not supported"));

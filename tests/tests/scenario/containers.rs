@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::jobs;
 
 /// Reports a skip and returns true if containers cannot run here.
-pub async fn skip(agent: &Agent) -> bool {
+pub async fn skip_without_docker(agent: &Agent) -> bool {
     let nodes = agent.get("/v1/nodes").await;
     let driver = &nodes[0]["Drivers"]["docker"];
     let unavailable = driver["Detected"] != true;
@@ -18,37 +18,38 @@ pub async fn skip(agent: &Agent) -> bool {
     unavailable
 }
 
-/// Converts a raw_exec job to the docker driver; `more` is added to the task's config.
-pub fn docker(job: &str, image: &str, more: &str) -> String {
-    let config = format!("config {{\n        image = \"{image}\"\n{more}\n");
+/// Converts a raw_exec job to the docker driver; `extra` is added to the task's config.
+pub fn to_docker_job(job: &str, image: &str, extra: &str) -> String {
+    let config = format!("config {{\n        image = \"{image}\"\n{extra}\n");
     job.replace("driver = \"raw_exec\"", "driver = \"docker\"").replace("config {\n", &config)
 }
 
-pub async fn run(agent: &Agent, name: &str, text: &str) {
+pub async fn run_job(agent: &Agent, name: &str, text: &str) {
     let file = format!("{name}.nomad.hcl");
-    agent.file(&file, text);
-    agent.ctl(&["job", "run", "-detach", &file]).await.ok();
+    agent.write_file(&file, text);
+    agent.ctl(&["job", "run", "-detach", &file]).await.expect_ok();
 }
 
 pub async fn until_status(agent: &Agent, name: &str, status: &str) -> Value {
-    let has_status = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == status);
-    agent.allocations_until(name, status, has_status).await.remove(0)
+    let has_status = |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == status);
+    agent.wait_for_allocations(name, status, has_status).await.remove(0)
 }
 
 /// Runs a job, and returns the output of its only allocation once it has completed.
-pub async fn output(agent: &Agent, name: &str, text: &str) -> String {
-    run(agent, name, text).await;
-    let ended =
-        |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
-    let all = agent.allocations_until(name, "the allocation is terminal", ended).await;
-    let id = all[0]["ID"].as_str().unwrap();
-    let logs = agent.ctl(&["alloc", "logs", "-task", "t", id]).await.ok();
-    let errors = agent.ctl(&["alloc", "logs", "-stderr", "-task", "t", id]).await.ok();
-    assert_eq!(all[0]["ClientStatus"], "complete", "{}\n{logs}\n{errors}", all[0]["TaskStates"]);
+pub async fn run_for_output(agent: &Agent, name: &str, text: &str) -> String {
+    run_job(agent, name, text).await;
+    let is_terminal = |allocations: &[Value]| {
+        allocations.iter().any(|allocation| matches!(allocation["ClientStatus"].as_str(), Some("complete" | "failed")))
+    };
+    let allocations = agent.wait_for_allocations(name, "the allocation is terminal", is_terminal).await;
+    let id = allocations[0]["ID"].as_str().unwrap();
+    let logs = agent.ctl(&["alloc", "logs", "-task", "t", id]).await.expect_ok();
+    let errors = agent.ctl(&["alloc", "logs", "-stderr", "-task", "t", id]).await.expect_ok();
+    assert_eq!(allocations[0]["ClientStatus"], "complete", "{}\n{logs}\n{errors}", allocations[0]["TaskStates"]);
     logs
 }
 
-pub fn events(allocation: &Value) -> String {
+pub fn task_events(allocation: &Value) -> String {
     let events = allocation["TaskStates"]["t"]["Events"].as_array().unwrap();
     events.iter().map(|event| format!("{}: {}\n", event["Type"], event["DisplayMessage"])).collect()
 }
@@ -56,7 +57,7 @@ pub fn events(allocation: &Value) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
@@ -69,18 +70,18 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     assert_eq!(node[0]["Drivers"]["docker"]["Healthy"], true, "{node}");
 
     let script = "cat /etc/motd; pwd; echo $KIND $OWN $NOMAD_TASK_DIR; trap 'echo told to end; exit 0' TERM\necho here > /local/file; touch /new\nwhile :; do sleep 0.1; done";
-    let job = docker(&jobs::with_long_kill_timeout(&jobs::service("web", 1, "", script)), &image, "")
+    let job = to_docker_job(&jobs::with_long_kill_timeout(&jobs::service("web", 1, "", script)), &image, "")
         .replace("resources {", "env {\n OWN = \"task\"\n}\nresources {");
-    run(&agent, "web", &job).await;
+    run_job(&agent, "web", &job).await;
     let running = until_status(&agent, "web", "running").await;
     let id = running["ID"].as_str().unwrap();
-    assert!(events(&running).contains("Downloading image"), "{}", events(&running));
+    assert!(task_events(&running).contains("Downloading image"), "{}", task_events(&running));
     until("the task writes its output", || async {
-        let logs = agent.ctl(&["alloc", "logs", id]).await.ok();
+        let logs = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
         if logs.starts_with("from the image\n/tmp\nimage task /local\n") { Ok(()) } else { Err(logs) }
     })
     .await;
-    let inside = agent
+    let exec = agent
         .ctl(&[
             "alloc",
             "exec",
@@ -92,18 +93,18 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
             "while [ ! -e /new ]; do sleep 0.1; done; cat /local/file; echo $KIND $OWN; ls -d /usr 2>&1",
         ])
         .await;
-    assert!(inside.out.starts_with("here\nimage task\n") && inside.out.contains("No such file"), "{}", inside.out);
-    agent.ctl(&["job", "stop", "-detach", "web"]).await.ok();
-    let ended = until_status(&agent, "web", "complete").await;
-    let logs = agent.ctl(&["alloc", "logs", id]).await.ok();
-    assert!(logs.ends_with("told to end\n"), "{logs}{}", events(&ended));
+    assert!(exec.stdout.starts_with("here\nimage task\n") && exec.stdout.contains("No such file"), "{}", exec.stdout);
+    agent.ctl(&["job", "stop", "-detach", "web"]).await.expect_ok();
+    let completed = until_status(&agent, "web", "complete").await;
+    let logs = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
+    assert!(logs.ends_with("told to end\n"), "{logs}{}", task_events(&completed));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_task_config_takes_effect_inside_the_container() {
     let agent = Agent::start(&["-dev"], "plugin \"docker\" {\n config {\n volumes {\n enabled = true\n }\n allow_caps = [\"kill\", \"chown\", \"net_raw\"]\n }\n}\n").await;
-    agent.node_ready().await;
-    if skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
@@ -112,20 +113,20 @@ async fn the_task_config_takes_effect_inside_the_container() {
         "mkdir data; echo of the image > data/file; chown 33:34 data",
         &["--config.user", "web", "--config.cmd", "/bin/true"],
     );
-    let outside = agent.path().join("outside");
-    std::fs::create_dir(&outside).unwrap();
-    std::fs::write(outside.join("file"), "of the host\n").unwrap();
+    let host_dir = agent.path().join("outside");
+    std::fs::create_dir(&host_dir).unwrap();
+    std::fs::write(host_dir.join("file"), "of the host\n").unwrap();
 
     let script = "id; hostname; cat /etc/hosts | grep db; grep nameserver /etc/resolv.conf; ulimit -n; cat /proc/sys/kernel/shmmax\n\
         touch /x 2>/dev/null || echo read-only; cat /host/file; touch /host/x 2>/dev/null || echo host read-only\n\
         cat /data/file; df /small | tail -1 | tr -s ' ' | cut -d' ' -f2; grep -E 'CapBnd|NoNewPrivs|Seccomp:' /proc/self/status";
-    let more = format!(
+    let extra = format!(
         "hostname = \"myself\"\nextra_hosts = [\"db:10.9.8.7\"]\ndns_servers = [\"10.9.9.9\"]\nreadonly_rootfs = true\ninit = true\n\
          ulimit {{\n nofile = \"500:600\"\n}}\nsysctl = {{\n \"kernel.shmmax\" = \"12345678\"\n}}\nvolumes = [\"{}:/host:ro\"]\ncap_add = [\"net_raw\"]\ngroup_add = [\"logs\"]\n\
          mount {{\n type = \"volume\"\n source = \"kept\"\n target = \"/data\"\n}}\nmount {{\n type = \"tmpfs\"\n target = \"/small\"\n tmpfs_options {{\n size = 1048576\n }}\n}}\n",
-        outside.display()
+        host_dir.display()
     );
-    let out = output(&agent, "config", &docker(&jobs::batch("config", 1, script), &image, &more)).await;
+    let out = run_for_output(&agent, "config", &to_docker_job(&jobs::batch("config", 1, script), &image, &extra)).await;
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines[0], "uid=33(web) gid=34(web) groups=50(logs)", "{out}");
     assert_eq!(lines[1..6], ["myself", "10.9.8.7 db", "nameserver 10.9.9.9", "500", "12345678"], "{out}");
@@ -136,26 +137,26 @@ async fn the_task_config_takes_effect_inside_the_container() {
     );
 
     // The volume persists for another job; the root file system does not.
-    let again = docker(
+    let second_job = to_docker_job(
         &jobs::batch("again", 1, "cat /data/file; ls /x"),
         &image,
         "mount {\n type = \"volume\"\n source = \"kept\"\n target = \"/data\"\n}\n",
     )
     .replace("ls /x", "ls /x 2>&1 | wc -l");
-    assert_eq!(output(&agent, "again", &again).await.trim(), "of the image\n1");
+    assert_eq!(run_for_output(&agent, "again", &second_job).await.trim(), "of the image\n1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_start_failures_are_reported() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
     let image = registry.push("plain:1", "", &[]);
     let absent = format!("{}/absent:1", registry.address);
     let unreachable = format!("127.0.0.1:{}/x:1", nomadd_tests::agent::free_port());
-    let job = |name: &str, image: &str, more: &str| docker(&jobs::batch(name, 1, "true"), image, more);
+    let job = |name: &str, image: &str, extra: &str| to_docker_job(&jobs::batch(name, 1, "true"), image, extra);
     for (name, text, expected) in [
         ("absent", job("absent", &absent, ""), "has no such image"),
         ("nobody", job("nobody", &unreachable, ""), "cannot be reached"),
@@ -168,44 +169,45 @@ async fn container_start_failures_are_reported() {
         ),
         ("caps", job("caps", &image, "cap_add = [\"sys_admin\"]"), "the agent's allow_caps"),
     ] {
-        run(&agent, name, &text).await;
+        run_job(&agent, name, &text).await;
         let failed = until_status(&agent, name, "failed").await;
-        assert!(events(&failed).contains(expected), "{name}: {}", events(&failed));
+        assert!(task_events(&failed).contains(expected), "{name}: {}", task_events(&failed));
     }
     // Errors that can be detected statically are reported at registration.
-    for (more, expected) in [
+    for (extra, expected) in [
         ("mac_address = \"02:00:00:00:00:01\"", "the network assigns one"),
         ("sysctl = {\n \"vm.swappiness\" = \"1\"\n}", "which would affect the whole host"),
     ] {
-        agent.file("refused.nomad.hcl", &job("refused", &image, more));
+        agent.write_file("refused.nomad.hcl", &job("refused", &image, extra));
         let refused = agent.ctl(&["job", "run", "refused.nomad.hcl"]).await.code(1);
-        assert!(refused.err.contains(expected), "{}", refused.err);
+        assert!(refused.stderr.contains(expected), "{}", refused.stderr);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
+async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     let mut agent = Agent::durable().await;
-    if skip(&agent).await {
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
     let image = registry.push("lasting:1", "", &[]);
     let script = "echo begun; while :; do sleep 0.1; done";
-    run(&agent, "lasting", &docker(&jobs::service("lasting", 1, "", script), &image, "")).await;
+    run_job(&agent, "lasting", &to_docker_job(&jobs::service("lasting", 1, "", script), &image, "")).await;
     let id = until_status(&agent, "lasting", "running").await["ID"].as_str().unwrap().to_owned();
     let roots = agent.path().join("data/images/roots");
     assert_eq!(std::fs::read_dir(&roots).unwrap().count(), 1);
     agent.kill();
     agent.restart().await;
-    agent.node_ready().await;
-    let response = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/echo", "still here"]).await.ok();
+    agent.wait_until_node_ready().await;
+    let response =
+        agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/echo", "still here"]).await.expect_ok();
     assert_eq!(response.trim(), "still here");
-    agent.ctl(&["job", "stop", "-detach", "lasting"]).await.ok();
+    agent.ctl(&["job", "stop", "-detach", "lasting"]).await.expect_ok();
     until_status(&agent, "lasting", "complete").await;
     until("the container's root is removed", || async {
-        let left = std::fs::read_dir(&roots).unwrap().count();
-        if left == 0 { Ok(()) } else { Err(left) }
+        let remaining = std::fs::read_dir(&roots).unwrap().count();
+        if remaining == 0 { Ok(()) } else { Err(remaining) }
     })
     .await;
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
@@ -215,68 +217,76 @@ async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
     let layers = agent.path().join("data/images/layers");
     until("the image is removed", || async {
         agent.api().bytes(nomadd_api::Request::put("/v1/client/gc")).await.unwrap();
-        let left = std::fs::read_dir(&layers).unwrap().count();
-        if left == 0 { Ok(()) } else { Err(left) }
+        let remaining = std::fs::read_dir(&layers).unwrap().count();
+        if remaining == 0 { Ok(()) } else { Err(remaining) }
     })
     .await;
-    assert!(process::runs(agent.pid()));
+    assert!(process::is_running(agent.pid()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_a_job_cancels_its_image_pull() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_docker(&agent).await {
         return;
     }
     // A listener that accepts connections and never responds.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let image = format!("{}/x:1", silent.local_addr().unwrap());
-    run(&agent, "waits", &docker(&jobs::service("waits", 1, "", "true"), &image, "")).await;
-    let is_downloading = |all: &[Value]| {
-        all.iter().any(|one| one["TaskStates"]["t"].is_object() && events(one).contains("Downloading image"))
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let image = format!("{}/x:1", unresponsive.local_addr().unwrap());
+    run_job(&agent, "waits", &to_docker_job(&jobs::service("waits", 1, "", "true"), &image, "")).await;
+    let is_downloading = |allocations: &[Value]| {
+        allocations.iter().any(|allocation| {
+            allocation["TaskStates"]["t"].is_object() && task_events(allocation).contains("Downloading image")
+        })
     };
-    agent.allocations_until("waits", "the image is downloading", is_downloading).await;
-    agent.ctl(&["job", "stop", "-detach", "waits"]).await.ok();
-    let is_dead = |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"]["State"] == "dead");
-    agent.allocations_until("waits", "the task is dead", is_dead).await;
+    agent.wait_for_allocations("waits", "the image is downloading", is_downloading).await;
+    agent.ctl(&["job", "stop", "-detach", "waits"]).await.expect_ok();
+    let is_dead =
+        |allocations: &[Value]| allocations.iter().any(|allocation| allocation["TaskStates"]["t"]["State"] == "dead");
+    agent.wait_for_allocations("waits", "the task is dead", is_dead).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_is_loaded_from_an_archive_that_the_job_has() {
+async fn image_is_loaded_from_an_archive_in_the_task_directory() {
     let agent =
         Agent::start(&["-dev"], "plugin \"docker\" {\n config {\n volumes {\n enabled = true\n }\n }\n}\n").await;
-    agent.node_ready().await;
-    if skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
     let archive = agent.path().join("image.tar");
-    registry.archive("some/thing:1", "echo loaded > etc/motd", &archive);
+    registry.save_archive("some/thing:1", "echo loaded > etc/motd", &archive);
     // A prestart task copies the archive into the main task's directory.
     let fetch = jobs::task("fetch", &format!("cp {} $NOMAD_ALLOC_DIR/data/image.tar", archive.display()));
     let fetch = fetch.replace("driver =", "lifecycle {\n hook = \"prestart\"\n}\n driver =");
-    let inner = format!("{}{fetch}", jobs::ONCE);
+    let inner = format!("{}{fetch}", jobs::NO_RETRIES);
     let job = jobs::job("load", "batch", 1, &inner, "cat /etc/motd");
     let split = job.find("task \"t\"").unwrap();
     let (before, after) = job.split_at(split);
-    let main_task = docker(after, "some/thing:1", "load = \"image.tar\"");
+    let main_task = to_docker_job(after, "some/thing:1", "load = \"image.tar\"");
     let fetched = before.replace("data/image.tar", "data/image.tar; mkdir -p $NOMAD_ALLOC_DIR/../t/local; cp $NOMAD_ALLOC_DIR/data/image.tar $NOMAD_ALLOC_DIR/../t/local/");
-    assert_eq!(output(&agent, "load", &format!("{fetched}{main_task}")).await, "loaded\n");
+    assert_eq!(run_for_output(&agent, "load", &format!("{fetched}{main_task}")).await, "loaded\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_of_other_container_drivers_run_and_a_tag_is_pulled_again_on_request() {
+async fn podman_and_oci_jobs_run_and_force_pull_refreshes_a_tag() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
     let image = registry.push("moving:1", "echo first > etc/motd", &[]);
-    let job_for = |name: &str, driver: &str, more: &str| {
-        docker(&jobs::batch(name, 1, "cat /etc/motd"), &image, more).replace("\"docker\"", &format!("\"{driver}\""))
+    let job_for = |name: &str, driver: &str, extra: &str| {
+        to_docker_job(&jobs::batch(name, 1, "cat /etc/motd"), &image, extra)
+            .replace("\"docker\"", &format!("\"{driver}\""))
     };
-    assert_eq!(output(&agent, "of-podman", &job_for("of-podman", "podman", "")).await, "first\n");
+    assert_eq!(run_for_output(&agent, "of-podman", &job_for("of-podman", "podman", "")).await, "first\n");
     registry.push("moving:1", "echo second > etc/motd", &[]);
-    assert_eq!(output(&agent, "of-oci", &job_for("of-oci", "oci", "")).await, "first\n", "the cached image is used");
-    assert_eq!(output(&agent, "forced", &job_for("forced", "docker", "force_pull = true")).await, "second\n");
+    assert_eq!(
+        run_for_output(&agent, "of-oci", &job_for("of-oci", "oci", "")).await,
+        "first\n",
+        "the cached image is used"
+    );
+    assert_eq!(run_for_output(&agent, "forced", &job_for("forced", "docker", "force_pull = true")).await, "second\n");
 }

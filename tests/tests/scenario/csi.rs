@@ -4,12 +4,12 @@
 use std::fs;
 use std::path::PathBuf;
 
-use nomadd_tests::agent::{DURABLE, binary};
+use nomadd_tests::agent::{DURABLE_CONFIG, binary};
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, cluster, process, until};
 use serde_json::Value;
 
-use super::containers::{self, run};
+use super::containers::{self, run_job};
 use super::isolated;
 
 const SECRET: &str = "a-secret-of-the-volume";
@@ -25,10 +25,10 @@ impl Provider {
             "command = {:?}\nargs = [\"--root\", {root:?}, \"--node-id\", \"${{node.unique.name}}\", {flags}]",
             binary("nomadd-csi-plugin")
         );
-        Self::start_as(agent, nodes, "raw_exec", &config).await
+        Self::start_with_driver(agent, nodes, "raw_exec", &config).await
     }
 
-    async fn start_as(agent: &Agent, nodes: u64, driver: &str, config: &str) -> Self {
+    async fn start_with_driver(agent: &Agent, nodes: u64, driver: &str, config: &str) -> Self {
         let job = format!(
             r#"job "plugin" {{
               type = "system"
@@ -52,7 +52,7 @@ impl Provider {
             }}"#
         );
         fs::create_dir_all(agent.path().join("provider/faults")).unwrap();
-        run(agent, "plugin", &job).await;
+        run_job(agent, "plugin", &job).await;
         until("the plugin is healthy", || async {
             let plugins = agent.get("/v1/plugins?type=csi").await;
             if plugins[0]["NodesHealthy"] == nodes { Ok(()) } else { Err((plugins, agent.allocations("plugin").await)) }
@@ -72,7 +72,7 @@ impl Provider {
 
     /// Makes a call hang, and returns a future that completes once the plugin has received the call.
     fn hang(&self, call: &'static str) -> impl Future<Output = ()> {
-        let count = move || self.calls().iter().filter(|it| *it == call).count();
+        let count = move || self.calls().iter().filter(|logged| *logged == call).count();
         let before = count();
         self.inject(call, "hang");
         until(call, move || async move { if count() > before { Ok(()) } else { Err(self.calls()) } })
@@ -95,7 +95,7 @@ impl Provider {
 /// An agent that can be killed and can mount, with the plugin and the volume `data`.
 async fn agent_with_volume() -> Option<(Agent, Provider)> {
     let agent = Agent::durable().await;
-    if isolated::skip(&agent).await {
+    if isolated::skip_without_exec(&agent).await {
         return None;
     }
     let provider = Provider::start(&agent, 1, "").await;
@@ -117,15 +117,15 @@ async fn create_volume(agent: &Agent) {
           key = "{SECRET}"
         }}"#
     );
-    agent.file("data.hcl", &file);
-    agent.ctl(&["volume", "create", "data.hcl"]).await.ok();
+    agent.write_file("data.hcl", &file);
+    agent.ctl(&["volume", "create", "data.hcl"]).await.expect_ok();
 }
 
-const DATA: &str =
+const DATA_VOLUME: &str =
     "type = \"csi\"\nsource = \"data\"\naccess_mode = \"single-node-writer\"\nattachment_mode = \"file-system\"";
 
 /// A job whose allocations each append their ID to a file in the volume.
-fn writer(name: &str, count: u32, volume: &str) -> String {
+fn writer_job(name: &str, count: u32, volume: &str) -> String {
     format!(
         r#"job "{name}" {{
           group "g" {{
@@ -156,8 +156,8 @@ async fn until_released(agent: &Agent) {
         if volume["Claims"].as_array().is_none_or(Vec::is_empty) { Ok(()) } else { Err((volume, agent.log())) }
     })
     .await;
-    let inside = format!("{}/data/client/csi/node/test/", agent.path().display());
-    assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&inside));
+    let mount_prefix = format!("{}/data/client/csi/node/test/", agent.path().display());
+    assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&mount_prefix));
 }
 
 async fn purge(agent: &Agent, job: &str) {
@@ -165,13 +165,13 @@ async fn purge(agent: &Agent, job: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_survives_a_purge_and_the_steps_come_in_order() {
+async fn data_survives_a_purge_and_csi_calls_are_ordered() {
     let Some((mut agent, provider)) = agent_with_volume().await else { return };
-    run(&agent, "db", &writer("db", 1, DATA)).await;
+    run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
     provider.until_writers(&agent, "db", 1).await;
     containers::until_status(&agent, "db", "running").await;
     let refused = agent.ctl(&["volume", "delete", "data"]).await.code(1);
-    assert!(refused.err.contains("in use"), "{refused:?}");
+    assert!(refused.stderr.contains("in use"), "{refused:?}");
 
     agent.kill();
     agent.restart().await;
@@ -184,27 +184,29 @@ async fn data_survives_a_purge_and_the_steps_come_in_order() {
         NodeUnstageVolume ControllerUnpublishVolume";
     assert_eq!(calls.join(" "), expected);
 
-    agent.ctl(&["system", "gc"]).await.ok();
-    run(&agent, "db", &writer("db", 1, DATA)).await;
+    agent.ctl(&["system", "gc"]).await.expect_ok();
+    run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
     provider.until_writers(&agent, "db", 2).await;
-    agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.ok();
-    assert!(!agent.log().contains(SECRET) && !process::contains(&agent.path().join("state.snap"), SECRET.as_bytes()));
+    agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
+    assert!(
+        !agent.log().contains(SECRET) && !process::file_contains(&agent.path().join("state.snap"), SECRET.as_bytes())
+    );
 
     purge(&agent, "db").await;
     until_released(&agent).await;
-    agent.ctl(&["volume", "delete", "data"]).await.ok();
+    agent.ctl(&["volume", "delete", "data"]).await.expect_ok();
     assert!(!provider.0.join("volumes/vol-data").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_job_waits_until_the_first_has_released_the_volume() {
     let Some((agent, provider)) = agent_with_volume().await else { return };
-    run(&agent, "first", &writer("first", 1, DATA)).await;
+    run_job(&agent, "first", &writer_job("first", 1, DATA_VOLUME)).await;
     provider.until_writers(&agent, "first", 1).await;
-    run(&agent, "second", &writer("second", 1, DATA)).await;
+    run_job(&agent, "second", &writer_job("second", 1, DATA_VOLUME)).await;
     until("`job why` names the claim", || async {
-        let why = agent.ctl(&["job", "why", "second"]).await;
-        if why.out.contains("claim") { Ok(()) } else { Err(why) }
+        let explanation = agent.ctl(&["job", "why", "second"]).await;
+        if explanation.stdout.contains("claim") { Ok(()) } else { Err(explanation) }
     })
     .await;
     let unpublishing = provider.hang("NodeUnpublishVolume");
@@ -216,7 +218,7 @@ async fn a_second_job_waits_until_the_first_has_released_the_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_agent_may_be_killed_at_each_step() {
+async fn each_step_resumes_after_an_agent_crash() {
     let Some((mut agent, provider)) = agent_with_volume().await else { return };
     let kill_during = async |agent: &mut Agent, call: &str| {
         agent.kill();
@@ -230,7 +232,7 @@ async fn the_agent_may_be_killed_at_each_step() {
     ];
     for (round, (call, undo)) in steps.into_iter().enumerate() {
         let reached = provider.hang(call);
-        run(&agent, "db", &writer("db", 1, DATA)).await;
+        run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
         reached.await;
         kill_during(&mut agent, call).await;
         provider.until_writers(&agent, "db", round + 1).await;
@@ -244,13 +246,13 @@ async fn the_agent_may_be_killed_at_each_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plugin_may_crash_in_the_middle_of_each_step() {
+async fn each_step_is_retried_after_a_plugin_crash() {
     let Some((agent, provider)) = agent_with_volume().await else { return };
     for step in ["ControllerPublish", "NodeStage", "NodePublish", "NodeUnpublish", "NodeUnstage", "ControllerUnpublish"]
     {
         provider.inject(&format!("{step}Volume"), "crash-after");
     }
-    run(&agent, "db", &writer("db", 1, DATA)).await;
+    run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
     provider.until_writers(&agent, "db", 1).await;
     assert_eq!(agent.allocations("db").await.len(), 1, "the allocation waited and did not fail");
     purge(&agent, "db").await;
@@ -259,10 +261,10 @@ async fn a_plugin_may_crash_in_the_middle_of_each_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_that_fails_gives_its_reason_and_frees_the_volume() {
+async fn failed_mount_reports_its_reason_and_releases_the_volume() {
     let Some((agent, provider)) = agent_with_volume().await else { return };
     provider.inject("NodePublishVolume", "fail");
-    run(&agent, "db", &writer("db", 1, DATA)).await;
+    run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
     let failed = containers::until_status(&agent, "db", "failed").await;
     assert!(failed["TaskStates"].to_string().contains("NodePublishVolume failed (Internal): injected"), "{failed}");
     until_released(&agent).await;
@@ -270,46 +272,49 @@ async fn a_mount_that_fails_gives_its_reason_and_frees_the_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_cut_off_keeps_its_claim_until_it_has_unmounted() {
+async fn disconnected_node_keeps_its_claim_until_it_has_unmounted() {
     let mut server = cluster::server("server", 1, "  heartbeat_grace = \"2s\"\n  min_heartbeat_ttl = \"2s\"\n");
     server.restart().await;
     let mut clients = ["a", "b"].map(|name| cluster::client(name, std::slice::from_ref(&server)));
     for client in &mut clients {
         client.restart().await;
     }
-    server.node_ready().await;
-    if isolated::skip(&server).await {
+    server.wait_until_node_ready().await;
+    if isolated::skip_without_exec(&server).await {
         return;
     }
     let provider = Provider::start(&server, 2, "\"--no-attach\"").await;
     create_volume(&server).await;
-    run(&server, "db", &writer("db", 1, DATA)).await;
+    run_job(&server, "db", &writer_job("db", 1, DATA_VOLUME)).await;
     provider.until_writers(&server, "db", 1).await;
     let first = containers::until_status(&server, "db", "running").await;
     let holder = &mut clients[usize::from(first["NodeName"] == "b")];
 
     // Its task keeps running.
     holder.kill();
-    let waits =
-        |all: &[Value]| all.iter().any(|it| it["ID"] != first["ID"] && it.to_string().contains("Waiting for volume"));
-    server.allocations_until("db", "the replacement waits", waits).await;
+    let is_waiting = |allocations: &[Value]| {
+        allocations
+            .iter()
+            .any(|allocation| allocation["ID"] != first["ID"] && allocation.to_string().contains("Waiting for volume"))
+    };
+    server.wait_for_allocations("db", "the replacement waits", is_waiting).await;
     assert_eq!(provider.writers().len(), 1);
 
     holder.restart().await;
     provider.until_writers(&server, "db", 2).await;
-    let old = process::with_environment(&format!("NOMAD_ALLOC_ID={}", first["ID"].as_str().unwrap()));
-    assert!(old.is_empty(), "the first writer has exited");
+    let old_processes = process::with_environment(&format!("NOMAD_ALLOC_ID={}", first["ID"].as_str().unwrap()));
+    assert!(old_processes.is_empty(), "the first writer has exited");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn create_blocks_make_a_volume_for_each_index_which_outlives_the_job() {
+async fn create_block_provisions_a_persistent_volume_per_index() {
     let Some((mut agent, provider)) = agent_with_volume().await else { return };
-    let csi = DATA.replace("\"data\"", "\"c-${NOMAD_ALLOC_INDEX}\"") + "\ncreate {\nplugin_id = \"test\"\n}";
+    let csi = DATA_VOLUME.replace("\"data\"", "\"c-${NOMAD_ALLOC_INDEX}\"") + "\ncreate {\nplugin_id = \"test\"\n}";
     let host = "type = \"host\"\nsource = \"h-${NOMAD_ALLOC_INDEX}\"\ncreate {\n}";
     let directories = [provider.0.join("volumes"), agent.path().join("data/host_volumes")];
     for round in 1..=2 {
         for ((job, volume), directory) in [("csi", csi.as_str()), ("host", host)].into_iter().zip(&directories) {
-            run(&agent, job, &writer(job, 2, volume)).await;
+            run_job(&agent, job, &writer_job(job, 2, volume)).await;
             until("each allocation has written to its own volume", || async {
                 let volumes = fs::read_dir(directory).into_iter().flatten().flatten();
                 let files = volumes.filter_map(|entry| fs::read_to_string(entry.path().join("writers")).ok());
@@ -326,11 +331,11 @@ async fn create_blocks_make_a_volume_for_each_index_which_outlives_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mounts_of_a_plugin_in_a_container_reach_other_tasks() {
+async fn mounts_of_a_containerized_plugin_propagate_to_other_tasks() {
     let docker = "plugin \"docker\" {\n  config {\n    allow_privileged = true\n    volumes {\n      enabled = true\n    }\n  }\n}\n";
-    let agent = Agent::start(&[], &format!("{DURABLE}{docker}")).await;
-    agent.node_ready().await;
-    if containers::skip(&agent).await {
+    let agent = Agent::start(&[], &format!("{DURABLE_CONFIG}{docker}")).await;
+    agent.wait_until_node_ready().await;
+    if containers::skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
@@ -342,15 +347,15 @@ async fn the_mounts_of_a_plugin_in_a_container_reach_other_tasks() {
          command = \"/bin/nomadd-csi-plugin\"\nargs = [\"--root\", \"/provider\", \"--secret\", \"key={SECRET}\"]",
         agent.path().display()
     );
-    let provider = Provider::start_as(&agent, 1, "docker", &config).await;
+    let provider = Provider::start_with_driver(&agent, 1, "docker", &config).await;
     create_volume(&agent).await;
-    let job = writer("db", 1, DATA).replace(">> v/", ">> /v/");
-    run(&agent, "db", &containers::docker(&job, &image, "network_mode = \"host\"")).await;
+    let job = writer_job("db", 1, DATA_VOLUME).replace(">> v/", ">> /v/");
+    run_job(&agent, "db", &containers::to_docker_job(&job, &image, "network_mode = \"host\"")).await;
     provider.until_writers(&agent, "db", 1).await;
 
     // A new container of the plugin unmounts what the old one has mounted.
     let id = agent.allocations("plugin").await[0]["ID"].as_str().unwrap().to_owned();
-    agent.ctl(&["alloc", "restart", &id]).await.ok();
+    agent.ctl(&["alloc", "restart", &id]).await.expect_ok();
     purge(&agent, "db").await;
     until_released(&agent).await;
     assert_eq!(provider.writers().len(), 1);

@@ -11,12 +11,12 @@ fn depends_on(name: &str, condition: &str) -> String {
     format!("depends_on \"{name}\" {{\n  condition = \"{condition}\"\n}}\n")
 }
 
-/// Waits until a child of a job other than `seen` is dead, and returns its list entry.
-async fn dead_child(agent: &Agent, parent: &str, seen: &Value) -> Value {
+/// Waits until a child of a job other than `previous` is dead, and returns its list entry.
+async fn until_dead_child(agent: &Agent, parent: &str, previous: &Value) -> Value {
     until("a child job is dead", || async {
-        let all = agent.get("/v1/jobs").await;
-        let is_new = |job: &&Value| job["ParentID"] == parent && job["Status"] == "dead" && job["ID"] != seen["ID"];
-        all.as_array().unwrap().iter().find(is_new).cloned().ok_or_else(|| all.to_string())
+        let job_list = agent.get("/v1/jobs").await;
+        let is_new = |job: &&Value| job["ParentID"] == parent && job["Status"] == "dead" && job["ID"] != previous["ID"];
+        job_list.as_array().unwrap().iter().find(is_new).cloned().ok_or_else(|| job_list.to_string())
     })
     .await
 }
@@ -24,35 +24,38 @@ async fn dead_child(agent: &Agent, parent: &str, seen: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_waits_for_a_healthy_database_across_a_restart_and_outlives_it() {
     let mut agent = Agent::durable().await;
-    agent.file("web.nomad.hcl", &jobs::service("web", 1, &depends_on("db", "healthy"), "exec sleep 1000"));
-    agent.file("db.nomad.hcl", &jobs::service("db", 1, "", "exec sleep 1000"));
-    agent.file("cycle.nomad.hcl", &jobs::service("db", 1, &depends_on("web", "running"), "exec sleep 1000"));
-    let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.code(1).out;
+    agent.write_file("web.nomad.hcl", &jobs::service("web", 1, &depends_on("db", "healthy"), "exec sleep 1000"));
+    agent.write_file("db.nomad.hcl", &jobs::service("db", 1, "", "exec sleep 1000"));
+    agent.write_file("cycle.nomad.hcl", &jobs::service("db", 1, &depends_on("web", "running"), "exec sleep 1000"));
+    let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.code(1).stdout;
     assert!(plan.contains("the job is not registered"), "{plan}");
-    agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.ok();
+    agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
     for command in ["status", "why"] {
-        let shown = agent.ctl(&["job", command, "web"]).await.out;
-        assert!(shown.contains("the job is not registered"), "{shown}");
+        let output = agent.ctl(&["job", command, "web"]).await.stdout;
+        assert!(output.contains("the job is not registered"), "{output}");
     }
     for command in ["plan", "run"] {
         let refused = agent.ctl(&["job", command, "cycle.nomad.hcl"]).await;
-        assert!(refused.code != 0 && refused.err.contains(r#""db" -> "web" -> "db""#), "{refused:?}");
+        assert!(refused.code != 0 && refused.stderr.contains(r#""db" -> "web" -> "db""#), "{refused:?}");
     }
 
     agent.kill();
     agent.restart().await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     assert_eq!(agent.allocations("web").await, Vec::<Value>::new());
-    agent.ctl(&["job", "run", "db.nomad.hcl"]).await.ok();
-    let web =
-        agent.allocations_until("web", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
+    agent.ctl(&["job", "run", "db.nomad.hcl"]).await.expect_ok();
+    let web = agent
+        .wait_for_allocations("web", "the task runs", |allocations| {
+            allocations.iter().any(|allocation| allocation["ClientStatus"] == "running")
+        })
+        .await;
     let db = agent.allocations("db").await;
     assert!(db[0]["DeploymentStatus"]["ModifyIndex"].as_u64().unwrap() < web[0]["CreateIndex"].as_u64().unwrap());
     assert_eq!(agent.get("/v1/job/web/dependencies").await[0]["State"], "met");
     assert!(!agent.get("/v1/job/db").await.to_string().contains("DependsOn"), "other jobs have Nomad's JSON");
 
-    agent.ctl(&["job", "stop", "db"]).await.ok();
-    agent.ctl(&["job", "eval", "web"]).await.ok();
+    agent.ctl(&["job", "stop", "db"]).await.expect_ok();
+    agent.ctl(&["job", "eval", "web"]).await.expect_ok();
     assert_eq!(agent.get("/v1/job/web/dependencies").await[0]["State"], "waiting");
     assert_eq!(agent.allocations("web").await[0]["DesiredStatus"], "run");
 }
@@ -61,27 +64,27 @@ async fn a_service_waits_for_a_healthy_database_across_a_restart_and_outlives_it
 async fn the_pipeline_example_runs_in_order_and_stops_at_a_failed_step() {
     let agent = Agent::dev().await;
     let directory = tempfile::tempdir().unwrap();
-    agent.ctl(&["job", "run", EXAMPLE]).await.ok();
+    agent.ctl(&["job", "run", EXAMPLE]).await.expect_ok();
     let dispatch = async |directory: &str| {
         let directory = format!("dir={directory}");
         agent
             .ctl(&["job", "dispatch", "-wait", "-meta", &directory, "-meta", "text=to be or not to be", "pipeline"])
             .await
     };
-    dispatch(directory.path().to_str().unwrap()).await.ok();
+    dispatch(directory.path().to_str().unwrap()).await.expect_ok();
     let top = std::fs::read_to_string(directory.path().join("top")).unwrap();
     assert_eq!(top.split_whitespace().collect::<Vec<_>>(), ["2", "be", "2", "to"]);
-    let first = dead_child(&agent, "pipeline", &Value::Null).await;
+    let first = until_dead_child(&agent, "pipeline", &Value::Null).await;
 
     // A directory cannot be created below a file.
     let failed = dispatch(directory.path().join("top/below").to_str().unwrap()).await;
     assert_ne!(failed.code, 0, "{failed:?}");
-    let child = dead_child(&agent, "pipeline", &first).await;
+    let child = until_dead_child(&agent, "pipeline", &first).await;
     let id = child["ID"].as_str().unwrap();
     assert_eq!(agent.allocations(id).await.len(), 1);
     assert_eq!(child["JobSummary"]["Summary"]["load"]["Failed"], 1, "{child}");
-    let why = agent.ctl(&["job", "why", id]).await.out;
-    assert!(why.contains("will not run because a dependency failed"), "{why}");
+    let explanation = agent.ctl(&["job", "why", id]).await.stdout;
+    assert!(explanation.contains("will not run because a dependency failed"), "{explanation}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,8 +97,8 @@ async fn a_periodic_pipeline_does_not_overlap_between_its_steps() {
     };
     let periodic = "periodic {\n  crons = [\"* * * * * * *\"]\n  prohibit_overlap = true\n}\n";
     let groups = group("a", "") + &group("b", &depends_on("a", "complete"));
-    agent.file("etl.nomad.hcl", &format!("job \"etl\" {{\n  type = \"batch\"\n{periodic}{groups}}}\n"));
-    agent.ctl(&["job", "run", "etl.nomad.hcl"]).await.ok();
+    agent.write_file("etl.nomad.hcl", &format!("job \"etl\" {{\n  type = \"batch\"\n{periodic}{groups}}}\n"));
+    agent.ctl(&["job", "run", "etl.nomad.hcl"]).await.expect_ok();
     let steps = until("two launches have run", || async {
         let steps = std::fs::read_to_string(&log).unwrap_or_default();
         if steps.lines().count() >= 4 { Ok(steps) } else { Err(steps) }

@@ -8,18 +8,18 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
-use nomadd_tests::agent::DURABLE;
+use nomadd_tests::agent::DURABLE_CONFIG;
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, until};
 
-use super::containers::{run, until_status};
+use super::containers::{run_job, until_status};
 
 const UPSTREAM: &str = "10.99.0.53";
 /// The test harness disables the listeners; these are the agent's defaults.
 const LISTENERS: &str =
     "discovery {\n  dns_address = \"127.0.0.1:8600\"\n  consul_api_address = \"127.0.0.1:8500\"\n}\n";
 
-const WEB: &str = r#"
+const WEB_JOB: &str = r#"
 job "web" {
   group "g" {
     network {
@@ -48,12 +48,15 @@ job "web" {
 "#;
 
 /// Runs a test with an agent in its own network and mount namespaces.
-fn on_own_host<F: Future<Output = ()>>(test: impl FnOnce(Agent) -> F + Send + 'static) {
-    on_own_host_with(LISTENERS, test);
+fn on_isolated_host<F: Future<Output = ()>>(test: impl FnOnce(Agent) -> F + Send + 'static) {
+    on_isolated_host_with(LISTENERS, test);
 }
 
-/// Like `on_own_host`, with `settings` in place of the default listeners.
-fn on_own_host_with<F: Future<Output = ()>>(settings: &'static str, test: impl FnOnce(Agent) -> F + Send + 'static) {
+/// Like `on_isolated_host`, with `settings` in place of the default listeners.
+fn on_isolated_host_with<F: Future<Output = ()>>(
+    settings: &'static str,
+    test: impl FnOnce(Agent) -> F + Send + 'static,
+) {
     let outcome = std::thread::spawn(move || {
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS) {
             return eprintln!("SKIPPED: namespaces need root: {error}");
@@ -71,9 +74,9 @@ fn on_own_host_with<F: Future<Output = ()>>(settings: &'static str, test: impl F
         .unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
-            let configuration = format!("{DURABLE}{settings}discovery {{ systemd_resolved = false }}\n");
+            let configuration = format!("{DURABLE_CONFIG}{settings}discovery {{ systemd_resolved = false }}\n");
             let agent = Agent::start(&[], &configuration).await;
-            agent.node_ready().await;
+            agent.wait_until_node_ready().await;
             test(agent).await;
         });
     });
@@ -96,13 +99,13 @@ async fn until_prints(script: &str, expected: &str) {
 }
 
 /// Starts a program, which is killed when the result is dropped.
-fn start(program: &Path, arguments: &[&str], directory: &Path) -> tokio::process::Child {
+fn spawn_program(program: &Path, arguments: &[&str], directory: &Path) -> tokio::process::Child {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).current_dir(directory).stdout(Stdio::null()).stderr(Stdio::null());
     command.kill_on_drop(true).spawn().unwrap()
 }
 
-fn installed(name: &str) -> Option<PathBuf> {
+fn find_program(name: &str) -> Option<PathBuf> {
     let found = sh(&format!("PATH=$PATH:$HOME/go/bin; command -v {name}")).ok();
     if found.is_none() {
         eprintln!("SKIPPED: {name} is not installed");
@@ -111,17 +114,18 @@ fn installed(name: &str) -> Option<PathBuf> {
 }
 
 async fn run_web(agent: &Agent) -> String {
-    run(agent, "web", WEB).await;
+    run_job(agent, "web", WEB_JOB).await;
     let allocation = until_status(agent, "web", "running").await;
     format!("127.0.0.1:{}", allocation["AllocatedResources"]["Shared"]["Ports"][0]["Value"])
 }
 
 /// Starts a task that keeps writing what two names resolve to, and returns a command that prints it.
-async fn run_resolving(agent: &Agent, name: &str, network: &str) -> String {
+async fn run_resolver_task(agent: &Agent, name: &str, network: &str) -> String {
     let script = "at() { getent ahostsv4 $1 | head -n 1 | cut -d ' ' -f 1; }; while :; do \
                   echo web=$(at web.service.consul) outside=$(at outside.example). > /alloc/data/seen; sleep 0.2; done";
     let task = format!("driver = \"exec\"\nconfig {{\ncommand = \"/bin/sh\"\nargs = [\"-c\", {script:?}]\n}}");
-    run(agent, name, &format!("job {name:?} {{\ngroup \"g\" {{\n{network}\ntask \"t\" {{\n{task}\n}}\n}}\n}}")).await;
+    run_job(agent, name, &format!("job {name:?} {{\ngroup \"g\" {{\n{network}\ntask \"t\" {{\n{task}\n}}\n}}\n}}"))
+        .await;
     let allocation = until_status(agent, name, "running").await;
     format!("cat {}/data/alloc/{}/alloc/data/seen", agent.path().display(), allocation["ID"].as_str().unwrap())
 }
@@ -142,7 +146,7 @@ async fn serve_upstream(socket: tokio::net::UdpSocket) {
 }
 
 /// Queries every server of a `resolv.conf` from one socket, as musl does, and returns the response codes.
-fn ask_all_at_once(resolv_conf: &str) -> Vec<u8> {
+fn query_all_servers(resolv_conf: &str) -> Vec<u8> {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let query = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06consul\0\0\x01\0\x01";
@@ -153,56 +157,56 @@ fn ask_all_at_once(resolv_conf: &str) -> Vec<u8> {
 }
 
 #[test]
-fn isolated_tasks_resolve_services_and_keep_other_names_while_the_agent_is_down() {
-    on_own_host(|mut agent| async move {
+fn isolated_tasks_resolve_services_and_fall_back_upstream_while_the_agent_is_down() {
+    on_isolated_host(|mut agent| async move {
         let upstream = tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM, 53)).await.unwrap()));
-        let on_host = run_resolving(&agent, "host", "").await;
-        let on_bridge = run_resolving(&agent, "bridge", "network { mode = \"bridge\" }").await;
+        let on_host = run_resolver_task(&agent, "host", "").await;
+        let on_bridge = run_resolver_task(&agent, "bridge", "network { mode = \"bridge\" }").await;
         let with_own_dns =
-            run_resolving(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM:?}] }}\n}}")).await;
+            run_resolver_task(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM:?}] }}\n}}")).await;
         let both_print = async |expected| {
             until_prints(&on_host, expected).await;
             until_prints(&on_bridge, expected).await;
         };
-        let (without, with) = ("web= outside=192.0.2.7.", "web=127.0.0.1 outside=192.0.2.7.");
-        both_print(without).await;
+        let (unresolved, resolved) = ("web= outside=192.0.2.7.", "web=127.0.0.1 outside=192.0.2.7.");
+        both_print(unresolved).await;
         run_web(&agent).await;
-        both_print(with).await;
-        until_prints(&with_own_dns, without).await;
+        both_print(resolved).await;
+        until_prints(&with_own_dns, unresolved).await;
         let resolv_conf = std::fs::read_to_string(agent.path().join("data/client/resolv.conf")).unwrap();
-        assert_eq!(ask_all_at_once(&resolv_conf), [0, 0], "{resolv_conf}");
-        let inside = format!("nsenter --net=$(ls {}/data/client/networks/*/namespace)", agent.path().display());
-        until_prints(&format!("{inside} curl -sS 172.26.64.1:8500/v1/catalog/services"), "\"web\"").await;
+        assert_eq!(query_all_servers(&resolv_conf), [0, 0], "{resolv_conf}");
+        let nsenter = format!("nsenter --net=$(ls {}/data/client/networks/*/namespace)", agent.path().display());
+        until_prints(&format!("{nsenter} curl -sS 172.26.64.1:8500/v1/catalog/services"), "\"web\"").await;
 
         agent.kill();
-        both_print(without).await;
+        both_print(unresolved).await;
         agent.restart().await;
-        both_print(with).await;
+        both_print(resolved).await;
 
         upstream.abort();
         upstream.await.unwrap_err();
         UdpSocket::bind("0.0.0.0:53").expect("port 53 is free");
         TcpListener::bind("0.0.0.0:53").expect("port 53 is free");
         for job in ["host", "bridge", "own", "web"] {
-            agent.ctl(&["job", "stop", "-detach", job]).await.ok();
+            agent.ctl(&["job", "stop", "-detach", job]).await.expect_ok();
             until_status(&agent, job, "complete").await;
         }
         agent.interrupt();
-        let left = sh("nft list tables; iptables -S INPUT").unwrap();
-        assert!(!left.contains("nomadd_dns") && !left.contains("DNAT"), "{left}");
+        let firewall_rules = sh("nft list tables; iptables -S INPUT").unwrap();
+        assert!(!firewall_rules.contains("nomadd_dns") && !firewall_rules.contains("DNAT"), "{firewall_rules}");
     });
 }
 
 #[test]
 fn a_container_on_the_hosts_network_waits_for_a_service_with_nslookup() {
-    on_own_host(|agent| async move {
+    on_isolated_host(|agent| async move {
         let registry = Registry::start().await;
         let image = registry.push("busybox:1", "true", &[]);
         let script = "until busybox nslookup web.service.consul; do sleep 0.2; done";
         let config =
             format!("image = {image:?}\nnetwork_mode = \"host\"\ncommand = \"sh\"\nargs = [\"-c\", {script:?}]");
         let task = format!("task \"t\" {{\ndriver = \"docker\"\nconfig {{\n{config}\n}}\n}}");
-        run(&agent, "await", &format!("job \"await\" {{\ntype = \"batch\"\ngroup \"g\" {{\n{task}\n}}\n}}")).await;
+        run_job(&agent, "await", &format!("job \"await\" {{\ntype = \"batch\"\ngroup \"g\" {{\n{task}\n}}\n}}")).await;
         until_status(&agent, "await", "running").await;
         until_prints(&format!("cat {}/data/alloc/*/alloc/logs/t.stdout.0", agent.path().display()), "NXDOMAIN").await;
         run_web(&agent).await;
@@ -211,10 +215,10 @@ fn a_container_on_the_hosts_network_waits_for_a_service_with_nslookup() {
 }
 
 #[test]
-fn the_consul_api_gives_its_port_to_a_job() {
-    on_own_host(|agent| async move {
+fn consul_api_releases_its_port_to_a_job() {
+    on_isolated_host(|agent| async move {
         until_prints("curl -sS 127.0.0.1:8500/v1/agent/self", "\"Datacenter\":\"dc1\"").await;
-        run(&agent, "web", &WEB.replace("port \"http\" {}", "port \"http\" { static = 8500 }")).await;
+        run_job(&agent, "web", &WEB_JOB.replace("port \"http\" {}", "port \"http\" { static = 8500 }")).await;
         until_prints("curl -sS 127.0.0.1:8500/page", "served").await;
         until_prints("busybox nslookup -type=srv web.service.consul 127.0.0.1:8600", " 8500 7f000001.addr").await;
         assert_eq!(agent.log().matches("a job uses that port").count(), 1, "{}", agent.log());
@@ -224,13 +228,14 @@ fn the_consul_api_gives_its_port_to_a_job() {
 #[test]
 #[ignore = "slow: needs consul-template"]
 fn consul_template_follows_a_service() {
-    let Some(program) = installed("consul-template") else { return };
-    on_own_host(|agent| async move {
+    let Some(program) = find_program("consul-template") else { return };
+    on_isolated_host(|agent| async move {
         let template = "[{{ range service \"web\" }}{{ .Address }}:{{ .Port }} {{ .Status }}{{ end }}] \
                         {{ range services }}{{ .Name }}{{ end }} {{ with node }}{{ .Node.Datacenter }}{{ end }} \
                         {{ len nodes }} {{ datacenters }}";
-        agent.file("in", template);
-        let _running = start(&program, &["-consul-addr", "127.0.0.1:8500", "-template", "in:out"], agent.path());
+        agent.write_file("in", template);
+        let _running =
+            spawn_program(&program, &["-consul-addr", "127.0.0.1:8500", "-template", "in:out"], agent.path());
         let output = format!("cat {}/out", agent.path().display());
         until_prints(&output, "[]  dc1 1 [dc1]").await;
         let address = run_web(&agent).await;
@@ -243,15 +248,15 @@ fn consul_template_follows_a_service() {
 #[test]
 #[ignore = "slow: needs Traefik"]
 fn traefik_routes_to_a_service() {
-    let Some(program) = installed("traefik") else { return };
-    on_own_host(|agent| async move {
+    let Some(program) = find_program("traefik") else { return };
+    on_isolated_host(|agent| async move {
         let arguments = [
             "--global.checkNewVersion=false",
             "--global.sendAnonymousUsage=false",
             "--entryPoints.web.address=127.0.0.1:8080",
             "--providers.consulCatalog.watch=true",
         ];
-        let _running = start(&program, &arguments, agent.path());
+        let _running = spawn_program(&program, &arguments, agent.path());
         until_prints("curl -sS 127.0.0.1:8080/page", "404").await;
         run_web(&agent).await;
         until_prints("curl -sS 127.0.0.1:8080/page", "served").await;
@@ -261,11 +266,14 @@ fn traefik_routes_to_a_service() {
 #[test]
 #[ignore = "slow: needs Prometheus"]
 fn prometheus_discovers_a_service() {
-    let Some(program) = installed("prometheus") else { return };
-    on_own_host(|agent| async move {
+    let Some(program) = find_program("prometheus") else { return };
+    on_isolated_host(|agent| async move {
         let discovery = "{server: '127.0.0.1:8500', tags: [blue], refresh_interval: 1s}";
-        agent.file("prometheus.yml", &format!("scrape_configs: [{{job_name: all, consul_sd_configs: [{discovery}]}}]"));
-        let _running = start(&program, &["--web.listen-address=127.0.0.1:9090"], agent.path());
+        agent.write_file(
+            "prometheus.yml",
+            &format!("scrape_configs: [{{job_name: all, consul_sd_configs: [{discovery}]}}]"),
+        );
+        let _running = spawn_program(&program, &["--web.listen-address=127.0.0.1:9090"], agent.path());
         let (address, targets) = (run_web(&agent).await, "curl -sS 127.0.0.1:9090/api/v1/targets");
         until_prints(targets, &format!("\"scrapeUrl\":\"http://{address}/metrics\"")).await;
         until_prints(targets, "\"__meta_consul_health\":\"passing\"").await;
@@ -274,17 +282,17 @@ fn prometheus_discovers_a_service() {
 
 #[test]
 #[ignore = "slow: needs the consul binary"]
-fn tasks_resolve_consul_names_from_the_sites_consul_which_keeps_its_ports() {
-    let Some(consul) = installed("consul") else { return nomadd_kept::skip("consul is not installed") };
-    on_own_host_with("consul {\n  address = \"127.0.0.1:8500\"\n}\n", |agent| async move {
+fn external_consul_keeps_its_ports_and_resolves_consul_names_for_tasks() {
+    let Some(consul) = find_program("consul") else { return nomadd_testkit::skip("consul is not installed") };
+    on_isolated_host_with("consul {\n  address = \"127.0.0.1:8500\"\n}\n", |agent| async move {
         tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM, 53)).await.unwrap()));
         // Consul binds 8500 and 8600 after the agent has started, so the agent holds neither.
         let arguments = ["agent", "-dev", "-bind", "127.0.0.1", "-hcl", "disable_update_check = true"];
-        let _consul = start(&consul, &arguments, agent.path());
+        let _consul = spawn_program(&consul, &arguments, agent.path());
         let service = r#"{"Name": "web", "Address": "192.0.2.9", "Port": 80}"#;
         let register = format!("curl -sSf -X PUT -d '{service}' 127.0.0.1:8500/v1/agent/service/register && echo done");
         until_prints(&register, "done").await;
-        let seen = run_resolving(&agent, "host", "").await;
-        until_prints(&seen, "web=192.0.2.9 outside=192.0.2.7.").await;
+        let print_resolved = run_resolver_task(&agent, "host", "").await;
+        until_prints(&print_resolved, "web=192.0.2.9 outside=192.0.2.7.").await;
     });
 }

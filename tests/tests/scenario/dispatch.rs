@@ -12,8 +12,8 @@ async fn register(agent: &Agent, name: &str, blocks: &str, script: &str) {
         "dispatch_payload {\n file = \"in/data\"\n }\n driver ",
         1,
     );
-    agent.file("job.nomad.hcl", &text);
-    agent.ctl(&["job", "run", "job.nomad.hcl"]).await.ok();
+    agent.write_file("job.nomad.hcl", &text);
+    agent.ctl(&["job", "run", "job.nomad.hcl"]).await.expect_ok();
 }
 
 async fn dispatch(agent: &Agent, path: &str, body: Value) -> Result<Value, (u16, String)> {
@@ -25,7 +25,7 @@ async fn dispatch(agent: &Agent, path: &str, body: Value) -> Result<Value, (u16,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_gets_its_payload_and_meta_and_a_refusal_makes_none() {
+async fn child_gets_its_payload_and_meta_and_a_rejected_dispatch_creates_none() {
     let agent = Agent::dev().await;
     let blocks = "meta {\n greeting = \"hello\"\n }\n parameterized {\n payload = \"required\"\n meta_required = [\"who\"]\n meta_optional = [\"greeting\"]\n }";
     register(
@@ -51,17 +51,23 @@ async fn a_child_gets_its_payload_and_meta_and_a_refusal_makes_none() {
     let first = dispatch(&agent, path, body.clone()).await.unwrap();
     let child = first["DispatchedJobID"].as_str().unwrap();
     assert!(child.starts_with("greet/dispatch-eu-"), "{child}");
-    let done =
-        agent.allocations_until(child, "the child completes", |all| all.iter().any(|one| one["ClientStatus"] == "complete")).await;
-    assert_eq!(agent.ctl(&["alloc", "logs", done[0]["ID"].as_str().unwrap()]).await.ok(), "hello you greet\nhi");
+    let completed = agent
+        .wait_for_allocations(child, "the child completes", |allocations| {
+            allocations.iter().any(|allocation| allocation["ClientStatus"] == "complete")
+        })
+        .await;
+    assert_eq!(
+        agent.ctl(&["alloc", "logs", completed[0]["ID"].as_str().unwrap()]).await.expect_ok(),
+        "hello you greet\nhi"
+    );
     assert_eq!(agent.get(&format!("/v1/job/{child}")).await["Priority"], 70);
-    let again = dispatch(&agent, path, body).await.unwrap();
-    assert_eq!([&again["DispatchedJobID"], &again["EvalID"]], [child, ""]);
+    let repeated = dispatch(&agent, path, body).await.unwrap();
+    assert_eq!([&repeated["DispatchedJobID"], &repeated["EvalID"]], [child, ""]);
     assert_eq!(agent.get("/v1/job/greet/summary").await["Children"], json!({"Dead": 1, "Pending": 0, "Running": 0}));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dispatch_of_a_periodic_parent_makes_a_child_that_launches() {
+async fn dispatching_a_periodic_parent_creates_a_periodic_child() {
     let agent = Agent::dev().await;
     register(&agent, "both", "parameterized {}\n periodic {\n crons = [\"* * * * * * *\"]\n }", "true").await;
     let dispatched = dispatch(&agent, "/v1/job/both/dispatch", json!({})).await.unwrap();

@@ -3,7 +3,7 @@
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, until};
 
-use super::containers::{docker, output, skip};
+use super::containers::{run_for_output, skip_without_docker, to_docker_job};
 use super::jobs;
 
 const PLUGIN: &str = r#"plugin "docker" {
@@ -26,10 +26,10 @@ fn local_volume(target: &str, kind: &str, device: &str, options: &str) -> String
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
+async fn podman_key_syntax_and_volume_mounts_apply_to_the_container() {
     let agent = Agent::start(&["-dev"], PLUGIN).await;
-    agent.node_ready().await;
-    if skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
@@ -42,15 +42,15 @@ async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
         volumes = ["local/data:/data:ro:rprivate"]"#;
     let script = "id -u; id -g; df -k /dev/shm /scratch | awk 'NR > 1 { print $2 }'; head -c 3 /dev/nothing | wc -c
         grep -c ' /data .* ro,' /proc/mounts";
-    let job = docker(&jobs::batch("podman", 1, script), &image, keys).replace("\"docker\"", "\"podman\"");
+    let job = to_docker_job(&jobs::batch("podman", 1, script), &image, keys).replace("\"docker\"", "\"podman\"");
     assert_eq!(
-        output(&agent, "podman", &job).await.split_whitespace().collect::<Vec<_>>(),
+        run_for_output(&agent, "podman", &job).await.split_whitespace().collect::<Vec<_>>(),
         ["33", "34", "32768", "16384", "3", "1"]
     );
 
     let share = agent.path().join("share");
     std::fs::create_dir(&share).unwrap();
-    agent.file("share/file", "shared\n");
+    agent.write_file("share/file", "shared\n");
     let keys = [
         local_volume("/seeded", "tmpfs", "tmpfs", "size=8m"),
         local_volume("/share", "none", share.to_str().unwrap(), "bind,ro"),
@@ -60,7 +60,9 @@ async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
     let script =
         "cat /seeded/file /share/file; df -k /seeded | awk 'NR > 1 { print $2 }'; touch /share/x || echo read-only
         touch /anonymous/x && echo written; if [ -c /dev/net/tun ]; then true < /dev/net/tun && echo tun; fi";
-    let printed = output(&agent, "volumes", &docker(&jobs::batch("volumes", 1, script), &image, &keys.concat())).await;
+    let printed =
+        run_for_output(&agent, "volumes", &to_docker_job(&jobs::batch("volumes", 1, script), &image, &keys.concat()))
+            .await;
     let tun = if std::path::Path::new("/dev/net/tun").exists() { "\ntun" } else { "" };
     assert_eq!(printed.trim(), format!("seed\nshared\n8192\nread-only\nwritten{tun}"));
     let id = agent.allocations("volumes").await[0]["ID"].as_str().unwrap().to_owned();
@@ -76,28 +78,28 @@ async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
 async fn a_config_is_checked_without_an_agent() {
     let stopped = Agent::prepare(&["-dev"], "");
     let validate = |keys: &str| {
-        stopped.file("job.nomad.hcl", &docker(&jobs::batch("j", 1, "true"), "busybox:1", keys));
+        stopped.write_file("job.nomad.hcl", &to_docker_job(&jobs::batch("j", 1, "true"), "busybox:1", keys));
         stopped.ctl(&["job", "validate", "job.nomad.hcl"])
     };
-    validate("shm_size = \"64m\"").await.ok();
+    validate("shm_size = \"64m\"").await.expect_ok();
     for (keys, expected) in
         [("shm_sise = 1", "did you mean \"shm_size\""), ("userns = \"auto\"", "use \"host\" or \"keep-id\"")]
     {
         let refused = validate(keys).await.code(1);
-        assert!(format!("{}{}", refused.out, refused.err).contains(expected), "{refused:?}");
+        assert!(format!("{}{}", refused.stdout, refused.stderr).contains(expected), "{refused:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_of_another_user_has_that_users_home_and_name() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_docker(&agent).await {
         return;
     }
     for driver in ["raw_exec", "exec"] {
         let script = "test \"$HOME\" = ~daemon && echo $USER $LOGNAME";
         let job = jobs::batch(driver, 1, script)
             .replace("driver = \"raw_exec\"", &format!("driver = \"{driver}\"\nuser = \"daemon\""));
-        assert_eq!(output(&agent, driver, &job).await.trim(), "daemon daemon");
+        assert_eq!(run_for_output(&agent, driver, &job).await.trim(), "daemon daemon");
     }
 }

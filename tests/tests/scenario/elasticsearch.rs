@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use nomadd_tests::agent::binary;
 use nomadd_tests::image::Registry;
-use nomadd_tests::wait::until_within;
-use nomadd_tests::{Agent, cluster, shared, until};
+use nomadd_tests::wait::until_with_timeout;
+use nomadd_tests::{Agent, cluster, scenarios, until};
 use serde_json::Value;
 
 const VOLUMES: [&str; 6] = ["es-master-0", "es-master-1", "es-master-2", "es-data-0", "es-data-1", "es-kibana"];
-const ADDRESSES: &str = "{{ range service \"es-req\" }}{{ .Address }}:{{ .Port }}\n{{ end }}";
+const ADDRESSES_TEMPLATE: &str = "{{ range service \"es-req\" }}{{ .Address }}:{{ .Port }}\n{{ end }}";
 /// Five JVMs start on two cores.
-const STARTUP: Duration = Duration::from_secs(600);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Builds a fake Elasticsearch, which serves its volume on both ports.
-const STAND_IN: &str = r#"mkdir -p opt/elasticsearch/bin opt/elasticsearch/config srv
+const FAKE_ELASTICSEARCH: &str = r#"mkdir -p opt/elasticsearch/bin opt/elasticsearch/config srv
 cat > opt/elasticsearch/bin/elasticsearch <<'END'
 #!/bin/sh
 for argument; do
@@ -37,7 +37,7 @@ END
 chmod +x opt/elasticsearch/bin/elasticsearch"#;
 
 /// Builds a fake Kibana, which serves the response of the Elasticsearch named in its rendered `kibana.yml`.
-const KIBANA: &str = r#"mkdir -p opt/kibana/bin opt/kibana/config srv
+const FAKE_KIBANA: &str = r#"mkdir -p opt/kibana/bin opt/kibana/config srv
 cat > opt/kibana/bin/kibana <<'END'
 #!/bin/sh
 until wget -q -O /srv/index.html "$(grep -o 'http://.*' config/kibana.yml)/"; do sleep 1; done
@@ -47,36 +47,36 @@ wait
 END
 chmod +x opt/kibana/bin/kibana"#;
 
-fn repository() -> PathBuf {
+fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Runs a test on a thread with its own network namespace, which every process it starts inherits.
-fn isolated<F: Future<Output = ()>>(flow: impl FnOnce() -> F + Send + 'static) {
+fn in_network_namespace<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     let thread = std::thread::spawn(|| {
         if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
             return eprintln!("SKIPPED: cannot create a network namespace: {error}");
         }
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(flow());
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test());
     });
     assert!(thread.join().is_ok(), "the test thread panicked");
 }
 
-struct Site {
+struct Fixture {
     clients: Vec<Agent>,
     server: Agent,
     registry: Registry,
     storage: tempfile::TempDir,
 }
 
-impl Site {
+impl Fixture {
     async fn start() -> Self {
         let mut server = cluster::server("server", 1, "");
         server.restart().await;
         let mut clients = Vec::new();
         for number in 0..2 {
-            let (host, ports) = (cluster::address(), 20_000 + number * 5000);
+            let (host, ports) = (cluster::unique_address(), 20_000 + number * 5000);
             let configuration = format!(
                 "name = \"client-{number}\"\nbind_addr = \"{host}\"\nclient {{\n  enabled = true\n  network_interface = \"lo\"\n  \
                  servers = [\"{}\"]\n  min_dynamic_port = {ports}\n  max_dynamic_port = {}\n  memory_total_mb = 4500\n  \
@@ -93,15 +93,15 @@ impl Site {
             clients.push(client);
         }
         until("both nodes are ready", || async {
-            let nodes = server.ctl(&["node", "status"]).await.out;
+            let nodes = server.ctl(&["node", "status"]).await.stdout;
             if nodes.matches(" ready").count() == 2 { Ok(()) } else { Err(nodes) }
         })
         .await;
         Self { clients, server, registry: Registry::start().await, storage: tempfile::tempdir().unwrap() }
     }
 
-    fn real_image(&self, home: &str) -> String {
-        let script = format!("{} . {home}", repository().join("packaging/install-elasticsearch").display());
+    fn push_real_image(&self, home: &str) -> String {
+        let script = format!("{} . {home}", repo_root().join("packaging/install-elasticsearch").display());
         let start = format!("{home}/bin/elasticsearch");
         let config = ["--config.workingdir", home, "--config.user", "1000:0", "--config.cmd", &start];
         self.registry.push("elasticsearch:7.12.1", &script, &config)
@@ -138,40 +138,40 @@ impl Site {
             if plugins[0]["NodesHealthy"] == 2 && plugins[0]["ControllersHealthy"] == 2 { Ok(()) } else { Err(plugins) }
         })
         .await;
-        self.server.ctl(&["namespace", "apply", "elasticsearch"]).await.ok();
+        self.server.ctl(&["namespace", "apply", "elasticsearch"]).await.expect_ok();
         for (number, name) in VOLUMES.into_iter().enumerate() {
             let text =
                 specification.replace("es-master-0", name).replace("cacacacacae2", &format!("cacacacacae{number}"));
-            self.server.file("volume.hcl", &text);
-            self.server.ctl(&["volume", "register", "-namespace", "elasticsearch", "volume.hcl"]).await.ok();
+            self.server.write_file("volume.hcl", &text);
+            self.server.ctl(&["volume", "register", "-namespace", "elasticsearch", "volume.hcl"]).await.expect_ok();
         }
-        let listed = self.server.ctl(&["volume", "status", "-namespace", "elasticsearch"]).await.ok();
+        let listed = self.server.ctl(&["volume", "status", "-namespace", "elasticsearch"]).await.expect_ok();
         assert!(VOLUMES.iter().all(|name| listed.contains(name)), "{listed}");
     }
 
     async fn run(&self, file: &str, text: &str) {
-        self.server.file(file, text);
-        self.server.ctl(&["job", "run", "-detach", file]).await.ok();
+        self.server.write_file(file, text);
+        self.server.ctl(&["job", "run", "-detach", file]).await.expect_ok();
     }
 
     /// Purges a job and waits until its allocations are terminal.
     async fn purge(&self, namespace: &str, job: &str) {
-        self.server.ctl(&["job", "stop", "-namespace", namespace, "-purge", "-detach", job]).await.ok();
+        self.server.ctl(&["job", "stop", "-namespace", namespace, "-purge", "-detach", job]).await.expect_ok();
         until("the job's allocations are terminal", || async {
-            let all = self.server.get(&format!("/v1/allocations?namespace={namespace}")).await;
-            let is_live = |one: &&Value| {
-                one["JobID"] == job && matches!(one["ClientStatus"].as_str(), Some("running" | "pending"))
+            let allocations = self.server.get(&format!("/v1/allocations?namespace={namespace}")).await;
+            let is_live = |allocation: &&Value| {
+                allocation["JobID"] == job && matches!(allocation["ClientStatus"].as_str(), Some("running" | "pending"))
             };
-            all.as_array().unwrap().iter().find(is_live).map_or(Ok(()), |live| Err(live.clone()))
+            allocations.as_array().unwrap().iter().find(is_live).map_or(Ok(()), |live| Err(live.clone()))
         })
         .await;
     }
 
     /// The addresses of `es-req`, as `template render` prints them, once five pass their checks.
-    async fn five_addresses(&self) -> Vec<String> {
-        self.server.file("addresses.tpl", ADDRESSES);
-        until_within(STARTUP, "five instances pass their checks", || async {
-            let rendered = self.server.ctl(&["template", "render", "addresses.tpl"]).await.ok();
+    async fn until_five_addresses(&self) -> Vec<String> {
+        self.server.write_file("addresses.tpl", ADDRESSES_TEMPLATE);
+        until_with_timeout(STARTUP_TIMEOUT, "five instances pass their checks", || async {
+            let rendered = self.server.ctl(&["template", "render", "addresses.tpl"]).await.expect_ok();
             let mut addresses: Vec<String> = rendered.lines().map(str::to_owned).collect();
             addresses.sort();
             if addresses.len() == 5 {
@@ -184,9 +184,9 @@ impl Site {
     }
 
     /// The address of a node, once the cluster of five is green.
-    async fn green(&self) -> String {
-        until_within(STARTUP, "the cluster is green with five nodes", || async {
-            let address = self.five_addresses().await.remove(0);
+    async fn until_green(&self) -> String {
+        until_with_timeout(STARTUP_TIMEOUT, "the cluster is green with five nodes", || async {
+            let address = self.until_five_addresses().await.remove(0);
             let health = curl(&[&format!("{address}/_cluster/health?wait_for_status=green&wait_for_nodes=5")]).await?;
             if health.contains(r#""status":"green""#) && health.contains(r#""number_of_nodes":5"#) {
                 Ok(address)
@@ -198,7 +198,7 @@ impl Site {
     }
 
     /// Runs the Kibana job and returns what it got from Elasticsearch.
-    async fn kibana(&self, job: &str) -> String {
+    async fn run_kibana(&self, job: &str) -> String {
         self.run("kibana.nomad", job).await;
         until("Kibana has reached Elasticsearch", || curl(&["127.0.0.1:5601/"])).await
     }
@@ -229,15 +229,15 @@ async fn curl(arguments: &[&str]) -> Result<String, String> {
 }
 
 /// The scenario's three files.
-struct Files {
+struct ScenarioFiles {
     elasticsearch: String,
     kibana: String,
     volume: String,
 }
 
-impl Files {
+impl ScenarioFiles {
     fn read() -> Option<Self> {
-        let read = |name: &str| shared::scenario(&format!("elasticsearch/{name}"));
+        let read = |name: &str| scenarios::read_scenario(&format!("elasticsearch/{name}"));
         Some(Self {
             elasticsearch: read("elasticsearch.nomad")?,
             kibana: read("kibana.nomad")?,
@@ -246,8 +246,8 @@ impl Files {
     }
 
     /// Substitutes the test's images, and lowers the limits to what this host can grant.
-    fn adapt(&mut self, site: &Site, elasticsearch: &str) {
-        let kibana = site.registry.push("kibana:7.12.1", KIBANA, &["--config.workingdir", "/opt/kibana"]);
+    fn adapt(&mut self, fixture: &Fixture, elasticsearch: &str) {
+        let kibana = fixture.registry.push("kibana:7.12.1", FAKE_KIBANA, &["--config.workingdir", "/opt/kibana"]);
         let limit = |flag: &str, factor: u64| {
             let output = Command::new("bash").args(["-c", &format!("ulimit -H {flag}")]).output().unwrap();
             String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().ok().map(|limit| limit * factor)
@@ -282,19 +282,22 @@ async fn expect_documents(address: &str) {
 }
 
 #[test]
-fn the_scenario_runs_with_a_stand_in() {
-    let Some(mut files) = Files::read() else { return };
-    isolated(|| async move {
-        let site = Site::start().await;
-        let image =
-            site.registry.push("elasticsearch:7.12.1", STAND_IN, &["--config.workingdir", "/opt/elasticsearch"]);
-        files.adapt(&site, &image);
-        site.register_volumes(&files.volume).await;
-        site.run("elasticsearch.nomad", &files.elasticsearch).await;
+fn scenario_runs_with_a_fake_elasticsearch() {
+    let Some(mut files) = ScenarioFiles::read() else { return };
+    in_network_namespace(|| async move {
+        let fixture = Fixture::start().await;
+        let image = fixture.registry.push(
+            "elasticsearch:7.12.1",
+            FAKE_ELASTICSEARCH,
+            &["--config.workingdir", "/opt/elasticsearch"],
+        );
+        files.adapt(&fixture, &image);
+        fixture.register_volumes(&files.volume).await;
+        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
         // The others are restarted when the first master appears in their template.
         until("all five nodes have the first master as their seed", || async {
             let mut seeds = Vec::new();
-            for address in site.five_addresses().await {
+            for address in fixture.until_five_addresses().await {
                 let configuration = curl(&[&address]).await?;
                 let seed = configuration.split("seed_hosts:\n    - ").nth(1).and_then(|rest| rest.lines().next());
                 seeds.push(seed.ok_or(configuration.clone())?.to_owned());
@@ -302,73 +305,75 @@ fn the_scenario_runs_with_a_stand_in() {
             if seeds.iter().all(|seed| *seed == seeds[0]) { Ok(()) } else { Err(seeds.join(" ")) }
         })
         .await;
-        assert!(site.kibana(&files.kibana).await.contains("name: my-cluster"));
+        assert!(fixture.run_kibana(&files.kibana).await.contains("name: my-cluster"));
 
-        let allocations = site.server.get("/v1/job/elasticsearch/allocations?namespace=elasticsearch").await;
-        let data = allocations.as_array().unwrap().iter().find(|one| one["TaskGroup"] == "data-1").unwrap();
+        let allocations = fixture.server.get("/v1/job/elasticsearch/allocations?namespace=elasticsearch").await;
+        let data =
+            allocations.as_array().unwrap().iter().find(|allocation| allocation["TaskGroup"] == "data-1").unwrap();
         let id = data["ID"].as_str().unwrap();
-        site.server
+        fixture
+            .server
             .ctl(&["alloc", "exec", "-namespace", "elasticsearch", id, "sh", "-c", "echo kept > /srv/document"])
             .await
-            .ok();
-        site.purge("elasticsearch", "kibana").await;
-        site.purge("elasticsearch", "elasticsearch").await;
-        site.run("elasticsearch.nomad", &files.elasticsearch).await;
+            .expect_ok();
+        fixture.purge("elasticsearch", "kibana").await;
+        fixture.purge("elasticsearch", "elasticsearch").await;
+        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
         until("exactly one node has the document", || async {
             let mut found = Vec::new();
-            for address in site.five_addresses().await {
+            for address in fixture.until_five_addresses().await {
                 found.extend(curl(&[&format!("{address}/document")]).await);
             }
             if found == ["kept\n"] { Ok(()) } else { Err(found) }
         })
         .await;
-        site.shut_down("elasticsearch", &["elasticsearch"]).await;
+        fixture.shut_down("elasticsearch", &["elasticsearch"]).await;
     });
 }
 
 #[test]
 #[ignore = "slow: five real Elasticsearch nodes, twice"]
 fn the_scenario_runs_with_the_real_elasticsearch() {
-    let Some(mut files) = Files::read() else { return };
-    isolated(|| async move {
-        let site = Site::start().await;
-        files.adapt(&site, &site.real_image("/opt/elasticsearch"));
-        site.register_volumes(&files.volume).await;
-        site.run("elasticsearch.nomad", &files.elasticsearch).await;
-        index_documents(&site.green().await).await;
+    let Some(mut files) = ScenarioFiles::read() else { return };
+    in_network_namespace(|| async move {
+        let fixture = Fixture::start().await;
+        files.adapt(&fixture, &fixture.push_real_image("/opt/elasticsearch"));
+        fixture.register_volumes(&files.volume).await;
+        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
+        index_documents(&fixture.until_green().await).await;
 
         let mut consul_template = tokio::process::Command::new("consul-template");
         consul_template.args(["-once", "-consul-addr=127.0.0.1:8500", "-template=addresses.tpl:addresses"]);
-        assert!(consul_template.current_dir(site.server.path()).status().await.unwrap().success());
-        let rendered = std::fs::read_to_string(site.server.path().join("addresses")).unwrap();
+        assert!(consul_template.current_dir(fixture.server.path()).status().await.unwrap().success());
+        let rendered = std::fs::read_to_string(fixture.server.path().join("addresses")).unwrap();
         let mut from_consul_template: Vec<&str> = rendered.lines().collect();
         from_consul_template.sort_unstable();
-        assert_eq!(from_consul_template, site.five_addresses().await);
-        assert!(site.kibana(&files.kibana).await.contains("7.12.1"));
+        assert_eq!(from_consul_template, fixture.until_five_addresses().await);
+        assert!(fixture.run_kibana(&files.kibana).await.contains("7.12.1"));
 
-        site.purge("elasticsearch", "kibana").await;
-        site.purge("elasticsearch", "elasticsearch").await;
-        site.run("elasticsearch.nomad", &files.elasticsearch).await;
-        expect_documents(&site.green().await).await;
-        assert!(site.kibana(&files.kibana).await.contains("7.12.1"));
-        site.shut_down("elasticsearch", &["kibana", "elasticsearch"]).await;
+        fixture.purge("elasticsearch", "kibana").await;
+        fixture.purge("elasticsearch", "elasticsearch").await;
+        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
+        expect_documents(&fixture.until_green().await).await;
+        assert!(fixture.run_kibana(&files.kibana).await.contains("7.12.1"));
+        fixture.shut_down("elasticsearch", &["kibana", "elasticsearch"]).await;
     });
 }
 
 #[test]
 #[ignore = "slow: five real Elasticsearch nodes, twice"]
-fn the_example_keeps_its_documents_without_volumes_made_by_hand() {
-    isolated(|| async {
-        let site = Site::start().await;
-        let image = format!("image={}", site.real_image("/usr/share/elasticsearch"));
-        let job = repository().join("examples/elasticsearch/elasticsearch.nomad.hcl");
+fn example_keeps_its_documents_in_automatically_created_volumes() {
+    in_network_namespace(|| async {
+        let fixture = Fixture::start().await;
+        let image = format!("image={}", fixture.push_real_image("/usr/share/elasticsearch"));
+        let job = repo_root().join("examples/elasticsearch/elasticsearch.nomad.hcl");
         let run = ["job", "run", "-detach", "-var", &image, job.to_str().unwrap()];
-        site.server.ctl(&run).await.ok();
-        index_documents(&site.green().await).await;
-        site.purge("default", "elasticsearch").await;
-        site.server.ctl(&run).await.ok();
-        expect_documents(&site.green().await).await;
-        assert_eq!(site.server.get("/v1/volumes?type=host").await.as_array().unwrap().len(), 5);
-        site.shut_down("default", &["elasticsearch"]).await;
+        fixture.server.ctl(&run).await.expect_ok();
+        index_documents(&fixture.until_green().await).await;
+        fixture.purge("default", "elasticsearch").await;
+        fixture.server.ctl(&run).await.expect_ok();
+        expect_documents(&fixture.until_green().await).await;
+        assert_eq!(fixture.server.get("/v1/volumes?type=host").await.as_array().unwrap().len(), 5);
+        fixture.shut_down("default", &["elasticsearch"]).await;
     });
 }

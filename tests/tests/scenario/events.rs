@@ -14,7 +14,7 @@ async fn put(agent: &Agent, path: &str, body: &Value) {
 }
 
 /// Returns the next line that contains events, skipping heartbeats.
-async fn next(lines: &mut nomadd_api::Lines) -> Value {
+async fn next_batch(lines: &mut nomadd_api::Lines) -> Value {
     loop {
         let line = lines.next().await.unwrap().unwrap();
         let value: Value = serde_json::from_str(&line).unwrap();
@@ -26,16 +26,16 @@ async fn next(lines: &mut nomadd_api::Lines) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_life_of_a_job_is_seen_in_order_and_can_be_taken_up_again() {
+async fn job_events_arrive_in_order_and_the_stream_resumes_at_an_index() {
     let agent = Agent::dev().await;
     let mut lines =
         agent.api().lines(Request::get("/v1/event/stream?topic=Job:web&topic=Allocation:web")).await.unwrap();
-    agent.file("web.nomad.hcl", &jobs::service("web", 1, "", "exec sleep 1000"));
-    agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
-    agent.ctl(&["job", "stop", "-purge", "web"]).await.ok();
-    let (mut seen, mut last, mut middle) = (Vec::new(), 0, 0);
+    agent.write_file("web.nomad.hcl", &jobs::service("web", 1, "", "exec sleep 1000"));
+    agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
+    agent.ctl(&["job", "stop", "-purge", "web"]).await.expect_ok();
+    let (mut seen, mut last, mut resume_index) = (Vec::new(), 0, 0);
     while !seen.contains(&"Job JobDeregistered".to_owned()) {
-        let batch = next(&mut lines).await;
+        let batch = next_batch(&mut lines).await;
         let index = batch["Index"].as_u64().unwrap();
         assert!(index > last, "{index} after {last}");
         last = index;
@@ -46,8 +46,8 @@ async fn the_life_of_a_job_is_seen_in_order_and_can_be_taken_up_again() {
                 assert_eq!(event["Payload"]["Deleted"], true);
                 assert_eq!(event["Payload"]["Job"]["ID"], "web");
             }
-            if event["Type"] == "PlanResult" && event["Topic"] == "Allocation" && middle == 0 {
-                middle = index;
+            if event["Type"] == "PlanResult" && event["Topic"] == "Allocation" && resume_index == 0 {
+                resume_index = index;
                 assert!(event["Payload"]["Allocation"].get("Job").is_none(), "the payload omits the job");
             }
         }
@@ -57,28 +57,31 @@ async fn the_life_of_a_job_is_seen_in_order_and_can_be_taken_up_again() {
     assert!(position_of("Job JobRegistered") < position_of("Allocation PlanResult"), "{seen:?}");
     assert!(position_of("Allocation PlanResult") < position_of("Allocation AllocationUpdated"), "{seen:?}");
 
-    let path = format!("/v1/event/stream?topic=Allocation:web&index={middle}");
-    let mut again = agent.api().lines(Request::get(path)).await.unwrap();
-    let first = next(&mut again).await;
-    assert_eq!((first["Index"].as_u64(), first["Events"][0]["Type"].as_str()), (Some(middle), Some("PlanResult")));
+    let path = format!("/v1/event/stream?topic=Allocation:web&index={resume_index}");
+    let mut resumed = agent.api().lines(Request::get(path)).await.unwrap();
+    let first = next_batch(&mut resumed).await;
+    assert_eq!(
+        (first["Index"].as_u64(), first["Events"][0]["Type"].as_str()),
+        (Some(resume_index), Some("PlanResult"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_sees_its_namespace_and_one_of_all_sees_all() {
+async fn stream_is_filtered_by_namespace_unless_it_is_the_wildcard() {
     let agent = Agent::dev().await;
     put(&agent, "/v1/namespace", &json!({"Name": "team"})).await;
     let team = agent.spawn_ctl("team", &["event", "stream", "-namespace=team", "-topic=Job"]);
-    let all = agent.spawn_ctl("all", &["event", "stream", "-namespace=*", "-topic=Job", "-json"]);
+    let all_namespaces = agent.spawn_ctl("all", &["event", "stream", "-namespace=*", "-topic=Job", "-json"]);
     for (name, namespace) in [("one", "default"), ("two", "team")] {
-        agent.file("x.nomad.hcl", &jobs::service(name, 1, "", "exec sleep 1000"));
-        agent.ctl(&["job", "run", "-detach", &format!("-namespace={namespace}"), "x.nomad.hcl"]).await.ok();
+        agent.write_file("x.nomad.hcl", &jobs::service(name, 1, "", "exec sleep 1000"));
+        agent.ctl(&["job", "run", "-detach", &format!("-namespace={namespace}"), "x.nomad.hcl"]).await.expect_ok();
     }
     team.wait_for_output("team/two").await;
-    all.wait_for_output("\"Key\":\"two\"").await;
-    assert!(!team.printed().contains("default/one"), "{}", team.printed());
-    assert!(all.printed().contains("\"Key\":\"one\""), "{}", all.printed());
-    let wrong = agent.api().bytes(Request::get("/v1/event/stream?topic=Job:")).await.unwrap_err().to_string();
-    assert!(wrong.contains("400") && wrong.contains("Invalid topic query"), "{wrong}");
+    all_namespaces.wait_for_output("\"Key\":\"two\"").await;
+    assert!(!team.stdout().contains("default/one"), "{}", team.stdout());
+    assert!(all_namespaces.stdout().contains("\"Key\":\"one\""), "{}", all_namespaces.stdout());
+    let invalid_topic = agent.api().bytes(Request::get("/v1/event/stream?topic=Job:")).await.unwrap_err().to_string();
+    assert!(invalid_topic.contains("400") && invalid_topic.contains("Invalid topic query"), "{invalid_topic}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

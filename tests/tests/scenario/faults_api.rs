@@ -48,13 +48,14 @@ fn register_sleeper(agent: &Agent, id: &str, count: u32) {
     send(agent, "PUT", "/v1/jobs", &json!({ "Job": job })).json();
 }
 
-async fn running_allocation(agent: &Agent, job: &str) -> String {
-    let is_running = |all: &[Value]| all.first().is_some_and(|first| first["ClientStatus"] == "running");
-    agent.allocations_until(job, "the task runs", is_running).await[0]["ID"].as_str().unwrap().to_owned()
+async fn until_running(agent: &Agent, job: &str) -> String {
+    let is_running =
+        |allocations: &[Value]| allocations.first().is_some_and(|first| first["ClientStatus"] == "running");
+    agent.wait_for_allocations(job, "the task runs", is_running).await[0]["ID"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn empty_tables_and_unknown_ids_are_answered_as_by_nomad() {
+async fn responses_for_empty_tables_and_unknown_ids_match_nomad() {
     let agent = Agent::dev().await;
     for path in ["jobs", "evaluations", "allocations", "deployments", "job/x/allocations"] {
         assert_eq!(get(&agent, &format!("/v1/{path}")).header("X-Nomad-Index"), Some("0"), "{path}");
@@ -135,10 +136,10 @@ async fn each_request_is_logged_without_its_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_file_is_a_bad_stream_request_and_stop_can_reschedule() {
+async fn streaming_a_missing_file_returns_400_and_stop_can_reschedule() {
     let agent = Agent::dev().await;
     register_sleeper(&agent, "sleeper", 1);
-    let id = running_allocation(&agent, "sleeper").await;
+    let id = until_running(&agent, "sleeper").await;
     let missing = get(&agent, &format!("/v1/client/fs/stream/{id}?path=/t/nope"));
     assert!(missing.status == 400 && !missing.body.contains("os error"), "{} {}", missing.status, missing.body);
     send(&agent, "POST", &format!("/v1/allocation/{id}/stop?reschedule=true"), &Value::Null).json();
@@ -150,14 +151,14 @@ async fn a_development_agent_with_a_data_directory_leaves_no_tasks_or_mounts() {
     let data = tempfile::tempdir().unwrap();
     let directory = data.path().to_str().unwrap();
     let mut agent = Agent::start(&["-dev", "-data-dir", directory], "").await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     register_sleeper(&agent, "sleeper", 1);
-    running_allocation(&agent, "sleeper").await;
+    until_running(&agent, "sleeper").await;
     assert!(!process::with_environment(directory).is_empty());
     agent.interrupt();
     until("the task has exited", || async {
-        let left = process::with_environment(directory);
-        if left.is_empty() { Ok(()) } else { Err(left) }
+        let remaining = process::with_environment(directory);
+        if remaining.is_empty() { Ok(()) } else { Err(remaining) }
     })
     .await;
     assert!(!std::fs::read_to_string("/proc/self/mountinfo").unwrap().contains(directory));
@@ -166,7 +167,7 @@ async fn a_development_agent_with_a_data_directory_leaves_no_tasks_or_mounts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configured_job_max_count_is_enforced() {
     let agent = Agent::start(&["-dev"], "server {\n  job_max_count = 2\n}\n").await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } });
     let job = json!({ "ID": "many", "TaskGroups": [{ "Name": "g", "Count": 3, "Tasks": [task] }] });
     let rejected = send(&agent, "PUT", "/v1/jobs", &json!({ "Job": job }));
@@ -174,7 +175,7 @@ async fn the_configured_job_max_count_is_enforced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_parse_error_says_whether_it_is_in_the_job_or_in_its_variables() {
+async fn parse_error_names_the_variables_file() {
     let agent = Agent::dev().await;
     let body = json!({ "JobHCL": "variable \"a\" {}\njob \"j\" {}\n", "Variables": "a = = 1\n" });
     let rejected = send(&agent, "POST", "/v1/jobs/parse", &body);
@@ -195,7 +196,7 @@ async fn host_volumes_are_found_by_name_prefix_and_filtered_on_all_their_fields(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_request_must_not_name_another_deployment() {
     let agent = Agent::dev().await;
-    let other = json!({ "DeploymentID": "00000000-aaaa-bbbb-cccc-dddddddddddd", "Pause": true });
-    let rejected = send(&agent, "PUT", &format!("/v1/deployment/pause/{UNKNOWN_ID}"), &other);
+    let mismatched_body = json!({ "DeploymentID": "00000000-aaaa-bbbb-cccc-dddddddddddd", "Pause": true });
+    let rejected = send(&agent, "PUT", &format!("/v1/deployment/pause/{UNKNOWN_ID}"), &mismatched_body);
     assert_eq!((rejected.status, rejected.body.as_str()), (400, "Deployment ID does not match"));
 }

@@ -10,17 +10,17 @@ use super::{isolated, jobs};
 const SLEEP: &str = "exec sleep 1000";
 
 /// Runs a job and returns its first allocation once that has the given status.
-async fn run_until(agent: &Agent, name: &str, job: &str, status: &'static str) -> Value {
+async fn run_until_status(agent: &Agent, name: &str, job: &str, status: &'static str) -> Value {
     let file = format!("{name}.nomad.hcl");
-    agent.file(&file, job);
-    agent.ctl(&["job", "run", "-detach", &file]).await.ok();
-    let has_status = |all: &[Value]| all.first().is_some_and(|first| first["ClientStatus"] == status);
-    agent.allocations_until(name, status, has_status).await[0].clone()
+    agent.write_file(&file, job);
+    agent.ctl(&["job", "run", "-detach", &file]).await.expect_ok();
+    let has_status = |allocations: &[Value]| allocations.first().is_some_and(|first| first["ClientStatus"] == status);
+    agent.wait_for_allocations(name, status, has_status).await[0].clone()
 }
 
-async fn shell(agent: &Agent, allocation: &Value, script: &str) -> String {
+async fn exec_shell(agent: &Agent, allocation: &Value, script: &str) -> String {
     let id = allocation["ID"].as_str().unwrap();
-    agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script]).await.ok()
+    agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script]).await.expect_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,15 +32,16 @@ async fn mount_points_below_host_directories_exist_only_in_the_task() {
     let config =
         format!("client {{\n  {options}\n  host_volume \"conf\" {{\n    path = {:?}\n  }}\n}}\n", volume.path());
     let agent = Agent::start(&["-dev"], &config).await;
-    agent.node_ready().await;
-    if isolated::skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if isolated::skip_without_exec(&agent).await {
         return;
     }
     let targets = ["/etc/nomadd-test-a", "/etc/nomadd-test-b/deep", "/usr/share/nomadd-test"];
     let mounts = targets.map(|target| format!("volume_mount {{\n  volume = \"v\"\n  destination = \"{target}\"\n}}\n"));
     let job = jobs::service("mounts", 1, "volume \"v\" {\n  type = \"host\"\n  source = \"conf\"\n}\n", SLEEP);
-    let job = isolated::exec(&job, "").replace("config {", &format!("user = \"root\"\n{}config {{", mounts.concat()));
-    let allocation = run_until(&agent, "mounts", &job, "running").await;
+    let job =
+        isolated::to_exec_job(&job, "").replace("config {", &format!("user = \"root\"\n{}config {{", mounts.concat()));
+    let allocation = run_until_status(&agent, "mounts", &job, "running").await;
 
     let script = format!(
         "cat {}/file; id -un daemon; for f in /etc/new /etc/passwd; do [ -w $f ] || echo read-only; done; \
@@ -48,7 +49,7 @@ async fn mount_points_below_host_directories_exist_only_in_the_task() {
         targets.join("/file ")
     );
     assert_eq!(
-        shell(&agent, &allocation, &script).await,
+        exec_shell(&agent, &allocation, &script).await,
         format!("{}daemon\n{}", "content\n".repeat(3), "read-only\n".repeat(3))
     );
     assert!(targets.iter().all(|target| !Path::new(target).exists()));
@@ -57,15 +58,17 @@ async fn mount_points_below_host_directories_exist_only_in_the_task() {
 #[tokio::test(flavor = "multi_thread")]
 async fn alloc_exec_has_the_login_variables_of_the_task_user() {
     let agent = Agent::dev().await;
-    if isolated::skip(&agent).await {
+    if isolated::skip_without_exec(&agent).await {
         return;
     }
     let job = |name| jobs::service(name, 1, "", SLEEP);
     let raw = job("raw").replace("driver =", "user = \"daemon\"\n      driver =");
-    for (name, job, user) in [("raw", raw, "daemon"), ("isolated", isolated::exec(&job("isolated"), ""), "nobody")] {
-        let allocation = run_until(&agent, name, &job, "running").await;
+    for (name, job, user) in
+        [("raw", raw, "daemon"), ("isolated", isolated::to_exec_job(&job("isolated"), ""), "nobody")]
+    {
+        let allocation = run_until_status(&agent, name, &job, "running").await;
         let script = "echo $USER $LOGNAME; grep -c \"^$USER:.*:$HOME:\" /etc/passwd";
-        assert_eq!(shell(&agent, &allocation, script).await, format!("{user} {user}\n1\n"));
+        assert_eq!(exec_shell(&agent, &allocation, script).await, format!("{user} {user}\n1\n"));
     }
 }
 
@@ -74,7 +77,7 @@ async fn a_rejected_ulimit_is_named_with_its_value_and_the_remedy() {
     let agent = Agent::dev().await;
     // The kernel rejects an unlimited number of open files even for root.
     let job = jobs::batch("limit", 1, "exit 0").replace("config {\n", "config {\nulimit = { nofile = \"-1\" }\n");
-    let allocation = run_until(&agent, "limit", &job, "failed").await;
+    let allocation = run_until_status(&agent, "limit", &job, "failed").await;
     let events = allocation["TaskStates"]["t"]["Events"].as_array().unwrap();
     let messages: String = events.iter().filter_map(|event| event["DisplayMessage"].as_str()).collect();
     assert!(messages.contains("ulimit nofile = \"-1\": the kernel allows at most"), "{messages}");

@@ -16,7 +16,7 @@ fn validate(dir: &Path, name: &str, content: &[u8]) -> std::io::Result<(Option<i
 }
 
 #[test]
-fn a_file_is_read_like_a_clean_one_or_rejected_with_cause_and_position() {
+fn unusual_encodings_are_parsed_or_rejected_with_cause_and_position() {
     let rejected_key = "# site\naudit {\n  enabled = true\n}\n";
     let utf16: Vec<u8> = format!("\u{feff}{rejected_key}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (name, content, code, expected) in [

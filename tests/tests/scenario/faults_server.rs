@@ -6,7 +6,7 @@ use nomadd_tests::{Agent, until};
 use super::cluster::join_with_retry;
 
 /// Starts a server that expects two servers in `region`.
-fn server_in(region: &str, name: &str) -> Agent {
+fn start_server_in(region: &str, name: &str) -> Agent {
     let mut agent = server(name, 2, "");
     let file = agent.path().join("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -21,7 +21,7 @@ async fn wait_for_log(agent: &Agent, text: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_of_different_regions_name_the_regions_as_the_cause() {
-    let (north, south) = (server_in("north", "a"), server_in("south", "b"));
+    let (north, south) = (start_server_in("north", "a"), start_server_in("south", "b"));
     join_with_retry(&north, &south).await;
     wait_for_log(&north, "servers of other regions do not count: b.south").await;
     wait_for_log(&south, "servers of other regions do not count: a.north").await;
@@ -32,7 +32,7 @@ async fn servers_of_different_regions_name_the_regions_as_the_cause() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_joins_is_logged_once() {
     let agent = Agent::dev().await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     wait_for_log(&agent, "node joined").await;
     assert_eq!(agent.log().matches("node joined").count(), 1, "{}", agent.log());
 }

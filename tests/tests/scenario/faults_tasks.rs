@@ -30,22 +30,26 @@ const HANGING_POSTSTOP: &str = r#"job "j" {
 "#;
 
 async fn run(agent: &Agent, job: &str) {
-    let file = agent.file("job.nomad.hcl", job);
-    agent.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.ok();
+    let file = agent.write_file("job.nomad.hcl", job);
+    agent.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.expect_ok();
 }
 
 /// Stops the job, and returns the ID of its allocation once the poststop task runs.
-async fn hang(agent: &Agent) -> String {
-    let runs = |all: &[Value], task: &str| all.iter().any(|one| one["TaskStates"][task]["State"] == "running");
-    agent.node_ready().await;
+async fn stop_with_hanging_poststop(agent: &Agent) -> String {
+    let is_running = |allocations: &[Value], task: &str| {
+        allocations.iter().any(|allocation| allocation["TaskStates"][task]["State"] == "running")
+    };
+    agent.wait_until_node_ready().await;
     run(agent, HANGING_POSTSTOP).await;
-    agent.allocations_until("j", "the main task runs", |all| runs(all, "main")).await;
-    agent.ctl(&["job", "stop", "-detach", "j"]).await.ok();
-    let all = agent.allocations_until("j", "the poststop task runs", |all| runs(all, "cleanup")).await;
-    all[0]["ID"].as_str().unwrap().to_owned()
+    agent.wait_for_allocations("j", "the main task runs", |allocations| is_running(allocations, "main")).await;
+    agent.ctl(&["job", "stop", "-detach", "j"]).await.expect_ok();
+    let allocations = agent
+        .wait_for_allocations("j", "the poststop task runs", |allocations| is_running(allocations, "cleanup"))
+        .await;
+    allocations[0]["ID"].as_str().unwrap().to_owned()
 }
 
-async fn wait_complete(agent: &Agent, id: &str) {
+async fn until_complete(agent: &Agent, id: &str) {
     until("the allocation is complete", || async {
         let allocation = agent.get(&format!("/v1/allocation/{id}")).await;
         if allocation["ClientStatus"] == "complete" { Ok(()) } else { Err(allocation) }
@@ -54,23 +58,25 @@ async fn wait_complete(agent: &Agent, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_successor_names_the_hanging_poststop_task_and_a_purge_without_delay_ends_it() {
+async fn successor_reports_a_hanging_poststop_task_and_no_shutdown_delay_kills_it() {
     let agent = Agent::dev().await;
-    let id = hang(&agent).await;
+    let id = stop_with_hanging_poststop(&agent).await;
     run(&agent, HANGING_POSTSTOP).await;
-    let waits = format!("Waiting for allocation {id} to stop: its poststop task");
-    let is_reported = |all: &[Value]| all.iter().any(|one| one["TaskStates"].to_string().contains(&waits));
-    agent.allocations_until("j", "the successor reports what it waits for", is_reported).await;
-    agent.ctl(&["job", "stop", "-detach", "-purge", "-no-shutdown-delay", "j"]).await.ok();
-    wait_complete(&agent, &id).await;
+    let waiting_message = format!("Waiting for allocation {id} to stop: its poststop task");
+    let is_reported = |allocations: &[Value]| {
+        allocations.iter().any(|allocation| allocation["TaskStates"].to_string().contains(&waiting_message))
+    };
+    agent.wait_for_allocations("j", "the successor reports what it waits for", is_reported).await;
+    agent.ctl(&["job", "stop", "-detach", "-purge", "-no-shutdown-delay", "j"]).await.expect_ok();
+    until_complete(&agent, &id).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forced_drain_ends_a_hanging_poststop_task() {
+async fn forced_drain_kills_a_hanging_poststop_task() {
     let agent = Agent::dev().await;
-    let id = hang(&agent).await;
-    agent.ctl(&["node", "drain", "-self", "-enable", "-force", "-yes", "-detach"]).await.ok();
-    wait_complete(&agent, &id).await;
+    let id = stop_with_hanging_poststop(&agent).await;
+    agent.ctl(&["node", "drain", "-self", "-enable", "-force", "-yes", "-detach"]).await.expect_ok();
+    until_complete(&agent, &id).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,7 +85,7 @@ async fn a_missing_host_volume_is_logged_and_offered_when_it_appears() {
     let path = directory.path().join("share");
     let config = format!("client {{\n  host_volume \"share\" {{\n    path = {:?}\n  }}\n}}\n", path.to_str().unwrap());
     let agent = Agent::start(&["-dev"], &config).await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let node = format!("/v1/node/{}", agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap());
     assert!(agent.get(&node).await["HostVolumes"]["share"].is_null());
     assert!(agent.log().contains("the volume is not offered to jobs"), "{}", agent.log());
@@ -94,7 +100,7 @@ async fn a_missing_host_volume_is_logged_and_offered_when_it_appears() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_has_a_line_for_the_node_and_for_each_start_failure_and_exit() {
     let agent = Agent::start(&["-dev"], "log_level = \"INFO\"\n").await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let group = |name: &str, command: &str| {
         format!(
             "group \"{name}\" {{\ntask \"t\" {{\ndriver = \"raw_exec\"\nconfig {{\ncommand = \"{command}\"\n}}\n}}\n}}\n"
@@ -125,14 +131,16 @@ fn assignment_sizes(directory: &Path) -> Vec<u64> {
 async fn the_client_stores_only_its_own_group_with_an_allocation() {
     const PADDING: usize = 20_000;
     let agent = Agent::durable().await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let group = |number| {
         let task = "task \"t\" {\ndriver = \"raw_exec\"\nconfig {\ncommand = \"/bin/true\"\n}\n}";
         format!("group \"g{number}\" {{\nmeta {{\npadding = \"{}\"\n}}\n{task}\n}}\n", "x".repeat(PADDING))
     };
     run(&agent, &format!("job \"j\" {{\ntype = \"batch\"\n{}}}\n", (0..4).map(group).collect::<String>())).await;
-    let is_done = |all: &[Value]| all.len() == 4 && all.iter().all(|one| one["ClientStatus"] == "complete");
-    agent.allocations_until("j", "all allocations are complete", is_done).await;
+    let is_done = |allocations: &[Value]| {
+        allocations.len() == 4 && allocations.iter().all(|allocation| allocation["ClientStatus"] == "complete")
+    };
+    agent.wait_for_allocations("j", "all allocations are complete", is_done).await;
     let sizes = assignment_sizes(agent.path());
     assert!(sizes.len() == 4 && sizes.iter().all(|size| *size < 2 * PADDING as u64), "{sizes:?}");
 }

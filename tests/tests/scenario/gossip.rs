@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nomadd_api::Request;
 use nomadd_tests::cluster::{Cluster, try_get};
-use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
+use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
 use nomadd_tests::until;
 use serde_json::Value;
 
@@ -14,25 +14,28 @@ const NEXT_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 /// With these settings only witnesses can get a node marked down within the time of a test.
 const LONG_GRACE: &str = "  heartbeat_grace = \"1h\"\n";
 
-fn start(host: &Host, configuration: &str) {
-    host.file("agent.hcl", &format!("log_level = \"DEBUG\"\n{configuration}"));
-    host.start("agent", "-config=/tmp/agent.hcl");
+fn start_agent(host: &Host, configuration: &str) {
+    host.write_file("agent.hcl", &format!("log_level = \"DEBUG\"\n{configuration}"));
+    host.start_agent("agent", "-config=/tmp/agent.hcl");
 }
 
-fn start_server(host: &Host, expect: usize, join: &[Host], more: &str) {
+fn start_server(host: &Host, bootstrap_expect: usize, join: &[Host], extra: &str) {
     let addresses: Vec<String> = join.iter().map(Host::address).collect();
-    let more = format!("{more}  server_join {{\n    retry_join = {addresses:?}\n    retry_interval = \"1s\"\n  }}\n");
+    let extra = format!("{extra}  server_join {{\n    retry_join = {addresses:?}\n    retry_interval = \"1s\"\n  }}\n");
     let autopilot = "autopilot {\n  server_stabilization_time = \"500ms\"\n}\n";
-    start(host, &server_text(host.name(), expect, &more, autopilot));
+    start_agent(host, &server_config(host.name(), bootstrap_expect, &extra, autopilot));
 }
 
-fn start_client(host: &Host, through: &Host) {
-    let (name, address) = (host.name(), through.address());
-    start(host, &format!("name = \"{name}\"\n{CLIENT}client {{\n  enabled = true\n  servers = [\"{address}\"]\n}}\n"));
+fn start_client(host: &Host, seed: &Host) {
+    let (name, address) = (host.name(), seed.address());
+    start_agent(
+        host,
+        &format!("name = \"{name}\"\n{CLIENT_CONFIG}client {{\n  enabled = true\n  servers = [\"{address}\"]\n}}\n"),
+    );
 }
 
 /// One line for each element of a list, made of these fields.
-fn lines(list: &Value, fields: &[&str]) -> Vec<String> {
+fn format_rows(list: &Value, fields: &[&str]) -> Vec<String> {
     let line =
         |row: &Value| fields.iter().map(|field| row[field].as_str().unwrap_or("?")).collect::<Vec<_>>().join(" ");
     let mut lines: Vec<String> = list.as_array().into_iter().flatten().map(line).collect();
@@ -42,7 +45,7 @@ fn lines(list: &Value, fields: &[&str]) -> Vec<String> {
 
 async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     until(&format!("{path} of {} has {expected:?}", host.name()), || async {
-        let found = lines(&host.get(path).await?, fields);
+        let found = format_rows(&host.get(path).await?, fields);
         if expected.iter().all(|line| found.iter().any(|found| found == line)) {
             Ok(())
         } else {
@@ -64,7 +67,7 @@ async fn until_voters(server: &Host, count: usize) {
     until(&format!("there are {count} servers, all voters"), || async {
         let found = server.get("/v1/operator/raft/configuration").await?;
         let servers = found["Servers"].as_array().cloned().unwrap_or_default();
-        if servers.len() == count && servers.iter().all(|one| one["Voter"] == true) {
+        if servers.len() == count && servers.iter().all(|entry| entry["Voter"] == true) {
             Ok(())
         } else {
             Err(found.to_string())
@@ -74,15 +77,15 @@ async fn until_voters(server: &Host, count: usize) {
 }
 
 /// Waits until the server has found observers of this kind for the node.
-async fn until_observed(server: &Host, name: &str, by: &str) {
+async fn until_observed(server: &Host, name: &str, observer_kind: &str) {
     until(&format!("{name} is observed"), || async {
         let nodes = server.get("/v1/nodes").await?;
         let node = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == name).ok_or("not registered")?;
         let id = node["ID"].as_str().unwrap_or("?");
         let is_match = |line: &str| {
             line.contains("found observers")
-                && line.contains(by)
-                && line.split(by).next().is_some_and(|head| head.contains(id))
+                && line.contains(observer_kind)
+                && line.split(observer_kind).next().is_some_and(|head| head.contains(id))
         };
         if server.log("agent").lines().any(is_match) { Ok(()) } else { Err("not yet".to_owned()) }
     })
@@ -90,21 +93,21 @@ async fn until_observed(server: &Host, name: &str, by: &str) {
 }
 
 #[test]
-fn a_client_joins_through_another_client_and_follows_when_all_servers_are_replaced() {
-    on_hosts(replace_all_servers);
+fn client_joins_through_another_client_and_survives_replacing_all_servers() {
+    with_lab(replace_all_servers);
 }
 
 async fn replace_all_servers(lab: Lab) {
-    let old = ["s1", "s2", "s3"].map(|name| lab.host(name));
-    let new = ["s4", "s5", "s6"].map(|name| lab.host(name));
-    let (first, second) = (lab.host("c1"), lab.host("c2"));
+    let old = ["s1", "s2", "s3"].map(|name| lab.add_host(name));
+    let new = ["s4", "s5", "s6"].map(|name| lab.add_host(name));
+    let (first, second) = (lab.add_host("c1"), lab.add_host("c2"));
     let settings = format!("  encrypt = \"{KEY}\"\n");
     old.iter().for_each(|server| start_server(server, 3, &old, &settings));
     start_client(&first, &old[0]);
     start_client(&second, &first);
     until_nodes(&old[0], &["c1 ready", "c2 ready"]).await;
-    let all = ["c1 client alive", "c2 client alive", "s1 server alive", "s2 server alive", "s3 server alive"];
-    until_hosts(&second, &all).await;
+    let all_hosts = ["c1 client alive", "c2 client alive", "s1 server alive", "s2 server alive", "s3 server alive"];
+    until_hosts(&second, &all_hosts).await;
     until("both clients have their credentials", || async {
         let saved = |client: &Host| std::fs::read_to_string(client.path("data/client/hosts.json")).unwrap_or_default();
         let is_complete = |text: String| text.contains("signature") && !text.contains(KEY);
@@ -114,13 +117,13 @@ async fn replace_all_servers(lab: Lab) {
 
     // From here on, the clients cannot learn of the new servers over RPC.
     for client in [&first, &second] {
-        old.iter().for_each(|server| client.drop_out(&format!("ip daddr {} tcp dport 4647", server.address())));
+        old.iter().for_each(|server| client.drop_outgoing(&format!("ip daddr {} tcp dport 4647", server.address())));
     }
     new.iter().for_each(|server| start_server(server, 0, &old, &settings));
     until_voters(&old[0], 6).await;
     for server in &old {
         let id = server.get("/v1/agent/self").await.unwrap()["member"]["Tags"]["id"].as_str().unwrap().to_owned();
-        server.kill("agent");
+        server.kill_agent("agent");
         until("the old server is removed", || async {
             let found = new[0].get("/v1/operator/raft/configuration").await?;
             if !found.to_string().contains(&id) {
@@ -136,33 +139,33 @@ async fn replace_all_servers(lab: Lab) {
     until_hosts(&first, &["s1 server failed", "s4 server alive", "s5 server alive", "s6 server alive"]).await;
 
     // The server in its configuration no longer exists, but the client still reconnects after a restart.
-    first.kill("agent");
-    first.start("agent", "-config=/tmp/agent.hcl");
+    first.kill_agent("agent");
+    first.start_agent("agent", "-config=/tmp/agent.hcl");
     until_nodes(&first, &["c1 ready", "c2 ready"]).await;
 
     // The list needs no server.
-    new.iter().for_each(|server| server.kill("agent"));
+    new.iter().for_each(|server| server.kill_agent("agent"));
     until_hosts(&second, &["c1 client alive", "c2 client alive"]).await;
     let members = second.ctl(&["members"]).await;
-    assert!(members.code == 0 && members.out.contains(&format!("{}:4649", first.address())), "{members:?}");
+    assert!(members.code == 0 && members.stdout.contains(&format!("{}:4649", first.address())), "{members:?}");
 }
 
 #[test]
-fn witnesses_find_a_vanished_host_that_the_servers_cannot_reach() {
-    on_hosts(witnesses);
+fn witnesses_detect_a_dead_host_that_the_servers_cannot_probe() {
+    with_lab(witnesses);
 }
 
 async fn witnesses(lab: Lab) {
     let [server, witness, no_http, firewalled, behind_nat] =
-        ["s1", "witness", "no-http", "walled", "nat"].map(|name| lab.host(name));
+        ["s1", "witness", "no-http", "walled", "nat"].map(|name| lab.add_host(name));
     let from_server = format!("ip saddr {}", server.address());
-    no_http.drop_in("tcp dport 4646");
-    no_http.drop_in("meta l4proto udp");
-    firewalled.drop_in(&format!("{from_server} tcp dport {{ 4646, 4649 }}"));
-    firewalled.drop_in(&format!("{from_server} meta l4proto udp"));
-    behind_nat.drop_in("tcp dport { 4646, 4649 }");
-    behind_nat.drop_in("meta l4proto udp");
-    start(&server, &server_text("s1", 1, LONG_GRACE, ""));
+    no_http.drop_incoming("tcp dport 4646");
+    no_http.drop_incoming("meta l4proto udp");
+    firewalled.drop_incoming(&format!("{from_server} tcp dport {{ 4646, 4649 }}"));
+    firewalled.drop_incoming(&format!("{from_server} meta l4proto udp"));
+    behind_nat.drop_incoming("tcp dport { 4646, 4649 }");
+    behind_nat.drop_incoming("meta l4proto udp");
+    start_agent(&server, &server_config("s1", 1, LONG_GRACE, ""));
     start_client(&witness, &server);
     until_nodes(&server, &["witness ready"]).await;
     [&no_http, &firewalled, &behind_nat].into_iter().for_each(|client| start_client(client, &server));
@@ -171,34 +174,36 @@ async fn witnesses(lab: Lab) {
     until_hosts(&witness, &["nat client alive", "no-http client alive", "walled client alive"]).await;
 
     // A paused agent's host still responds to its witnesses, and no witness can reach the host behind NAT.
-    firewalled.signal("agent", "STOP");
-    lab.link(&behind_nat, false);
+    firewalled.signal_agent("agent", "STOP");
+    lab.set_link(&behind_nat, false);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    lab.link(&no_http, false);
+    lab.set_link(&no_http, false);
     until_nodes(&server, &["no-http down", "nat ready", "walled ready", "witness ready"]).await;
-    lab.link(&firewalled, false);
+    lab.set_link(&firewalled, false);
     until_nodes(&server, &["walled down", "nat ready", "witness ready"]).await;
 }
 
 #[test]
 #[ignore = "slow: watches a lossy network for half a minute"]
 fn no_node_goes_down_when_packets_are_lost_or_udp_is_dropped() {
-    on_hosts(lossy);
+    with_lab(lossy_network);
 }
 
-async fn lossy(lab: Lab) {
-    let server = lab.host("s1");
-    let clients = ["c1", "c2", "c3", "c4"].map(|name| lab.host(name));
-    start(&server, &server_text("s1", 1, "", ""));
+async fn lossy_network(lab: Lab) {
+    let server = lab.add_host("s1");
+    let clients = ["c1", "c2", "c3", "c4"].map(|name| lab.add_host(name));
+    start_agent(&server, &server_config("s1", 1, "", ""));
     for client in &clients {
-        client.drop_in("tcp dport 4646");
+        client.drop_incoming("tcp dport 4646");
         start_client(client, &server);
     }
     for client in &clients {
         until_observed(&server, client.name(), "ThisServer").await;
     }
     for dropped in ["numgen random mod 10 0", "meta l4proto udp"] {
-        clients.iter().for_each(|client| [Host::drop_in, Host::drop_out].iter().for_each(|drop| drop(client, dropped)));
+        clients.iter().for_each(|client| {
+            [Host::drop_incoming, Host::drop_outgoing].iter().for_each(|drop| drop(client, dropped))
+        });
         tokio::time::sleep(Duration::from_secs(15)).await;
         until_nodes(&server, &["c1 ready", "c2 ready", "c3 ready", "c4 ready"]).await;
         assert!(!server.log("agent").contains("node missed its heartbeats"), "with {dropped}: {}", server.log("agent"));
@@ -206,13 +211,13 @@ async fn lossy(lab: Lab) {
 }
 
 #[test]
-fn the_pool_follows_a_rotation_of_the_servers_key() {
-    on_hosts(rotation);
+fn host_pool_follows_gossip_key_rotation() {
+    with_lab(key_rotation);
 }
 
-async fn rotation(lab: Lab) {
-    let [server, first, second] = ["s1", "c1", "c2"].map(|name| lab.host(name));
-    start(&server, &server_text("s1", 1, &format!("  encrypt = \"{KEY}\"\n"), ""));
+async fn key_rotation(lab: Lab) {
+    let [server, first, second] = ["s1", "c1", "c2"].map(|name| lab.add_host(name));
+    start_agent(&server, &server_config("s1", 1, &format!("  encrypt = \"{KEY}\"\n"), ""));
     start_client(&first, &server);
     until_nodes(&server, &["c1 ready"]).await;
     for (change, key) in [("install", NEXT_KEY), ("use", NEXT_KEY), ("remove", KEY)] {
@@ -220,24 +225,24 @@ async fn rotation(lab: Lab) {
         assert_eq!(changed.code, 0, "{changed:?}");
     }
     // The second client cannot gossip with the server, so it can join the pool only through the first.
-    second.drop_in(&format!("ip saddr {} meta l4proto udp", server.address()));
+    second.drop_incoming(&format!("ip saddr {} meta l4proto udp", server.address()));
     start_client(&second, &server);
     until_nodes(&server, &["c2 ready"]).await;
-    first.drop_out("tcp dport 4647");
+    first.drop_outgoing("tcp dport 4647");
     until_hosts(&first, &["c2 client alive"]).await;
 }
 
 #[tokio::test]
-async fn agents_that_share_a_host_gossip_without_any_setting_and_server_members_lists_only_servers() {
+async fn agents_on_one_host_gossip_by_default_and_members_lists_only_servers() {
     let mut cluster = Cluster::form(1, 2).await;
     let members: Value = cluster.servers[0].api().call(Request::get("/v1/agent/members")).await.unwrap().value;
-    assert_eq!(lines(&members["Members"], &["Name"]), ["s1.global"]);
+    assert_eq!(format_rows(&members["Members"], &["Name"]), ["s1.global"]);
     assert!(members["Members"][0]["Tags"].get("hosts_addr").is_none());
     let client = &cluster.clients[0];
     until("the client lists all hosts and has saved its credentials", || async {
         let saved = std::fs::read(client.path().join("data/client/hosts.json")).map_err(|error| error.to_string())?;
         let saved: Value = serde_json::from_slice(&saved).unwrap();
-        let hosts = lines(&try_get(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
+        let hosts = format_rows(&try_get(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
         if saved["credentials"].is_object() && hosts == ["c1 client", "c2 client", "s1 server"] {
             Ok(())
         } else {

@@ -2,7 +2,7 @@
 
 use nomadd_tests::{Agent, until};
 
-const FILE: &str = r#"job "old" {
+const HCL1_JOB: &str = r#"job "old" {
   datacenters = ["dc1"]
   type = "service"
   group "g" {
@@ -29,19 +29,22 @@ const FILE: &str = r#"job "old" {
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_the_old_language_runs() {
+async fn hcl1_job_file_runs() {
     let agent = Agent::dev().await;
-    agent.file("old.nomad", FILE);
+    agent.write_file("old.nomad", HCL1_JOB);
     for flags in [&["job", "run", "-detach", "-hcl1", "old.nomad"][..], &["job", "run", "-detach", "old.nomad"]] {
-        agent.ctl(flags).await.ok();
+        agent.ctl(flags).await.expect_ok();
     }
-    let all =
-        agent.allocations_until("old", "the task runs", |all| all.iter().any(|one| one["ClientStatus"] == "running")).await;
-    assert_eq!(all.len(), 1, "the second run of the same file changes nothing");
-    let id = all[0]["ID"].as_str().unwrap();
+    let allocations = agent
+        .wait_for_allocations("old", "the task runs", |allocations| {
+            allocations.iter().any(|allocation| allocation["ClientStatus"] == "running")
+        })
+        .await;
+    assert_eq!(allocations.len(), 1, "the second run of the same file changes nothing");
+    let id = allocations[0]["ID"].as_str().unwrap();
     until("the task has printed its environment", || async {
         let logs = agent.ctl(&["alloc", "logs", id]).await;
-        let has = |text: &str| logs.out.contains(text);
+        let has = |text: &str| logs.stdout.contains(text);
         if has("OLD_KEY=quoted") && has("NOMAD_PORT_http=") { Ok(()) } else { Err(logs) }
     })
     .await;

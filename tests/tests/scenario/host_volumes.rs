@@ -10,29 +10,29 @@ const CAPABILITY: &str =
     "capability {\n  access_mode = \"single-node-writer\"\n  attachment_mode = \"file-system\"\n}\n";
 
 async fn status(agent: &Agent, name: &str) -> String {
-    agent.ctl(&["volume", "status", "-type", "host", name]).await.ok()
+    agent.ctl(&["volume", "status", "-type", "host", name]).await.expect_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
     let agent = Agent::durable().await;
-    agent.file("data.hcl", &format!("type = \"host\"\nname = \"data\"\nplugin_id = \"mkdir\"\n{CAPABILITY}"));
-    let created = agent.ctl(&["volume", "create", "data.hcl"]).await.ok();
+    agent.write_file("data.hcl", &format!("type = \"host\"\nname = \"data\"\nplugin_id = \"mkdir\"\n{CAPABILITY}"));
+    let created = agent.ctl(&["volume", "create", "data.hcl"]).await.expect_ok();
     assert!(created.contains("Volume \"data\" ready"), "{created}");
-    let file = PathBuf::from(ctl::value(&status(&agent, "data").await, "Host Path")).join("kept");
+    let file = PathBuf::from(ctl::parse_value(&status(&agent, "data").await, "Host Path")).join("kept");
     std::fs::write(&file, "data").unwrap();
 
     let volume = "volume \"data\" {\n  type = \"host\"\n  source = \"data\"\n  sticky = true\n}\n";
-    agent.file("user.nomad.hcl", &jobs::service("user", 1, volume, "exec sleep 1000"));
-    agent.ctl(&["job", "run", "user.nomad.hcl"]).await.ok();
-    assert_eq!(ctl::table(&status(&agent, "data").await, "ID        Node ID")[0]["Status"], "running");
-    let claims = agent.ctl(&["volume", "claim", "list", "-job", "user"]).await.ok();
-    assert_eq!(ctl::table(&claims, "ID")[0]["Volume Name"], "data");
+    agent.write_file("user.nomad.hcl", &jobs::service("user", 1, volume, "exec sleep 1000"));
+    agent.ctl(&["job", "run", "user.nomad.hcl"]).await.expect_ok();
+    assert_eq!(ctl::parse_table(&status(&agent, "data").await, "ID        Node ID")[0]["Status"], "running");
+    let claims = agent.ctl(&["volume", "claim", "list", "-job", "user"]).await.expect_ok();
+    assert_eq!(ctl::parse_table(&claims, "ID")[0]["Volume Name"], "data");
     let delete = ["volume", "delete", "-type", "host", "data"];
-    let refused = agent.ctl(&delete).await.code(1).err;
+    let refused = agent.ctl(&delete).await.code(1).stderr;
     assert!(refused.contains("in use"), "{refused}");
 
-    agent.ctl(&["job", "stop", "-purge", "user"]).await.ok();
+    agent.ctl(&["job", "stop", "-purge", "user"]).await.expect_ok();
     agent.ctl(&["volume", "delete", "-type", "host", "dat"]).await.code(1);
     assert!(file.exists(), "neither a purge nor a name prefix deletes data");
     until("the unused volume is deleted", || async {
@@ -51,13 +51,13 @@ async fn deleting_a_registered_volume_keeps_its_directory() {
     let node = &agent.get("/v1/nodes").await[0]["ID"];
     let spec =
         format!("type = \"host\"\nname = \"existing\"\nnode_id = {node}\nhost_path = {directory:?}\n{CAPABILITY}");
-    agent.file("existing.hcl", &spec);
-    agent.ctl(&["volume", "register", "existing.hcl"]).await.ok();
+    agent.write_file("existing.hcl", &spec);
+    agent.ctl(&["volume", "register", "existing.hcl"]).await.expect_ok();
     until("the node reports the volume", || async {
         let text = status(&agent, "existing").await;
-        if ctl::value(&text, "State") == "ready" { Ok(()) } else { Err(text) }
+        if ctl::parse_value(&text, "State") == "ready" { Ok(()) } else { Err(text) }
     })
     .await;
-    agent.ctl(&["volume", "delete", "-type", "host", "existing"]).await.ok();
+    agent.ctl(&["volume", "delete", "-type", "host", "existing"]).await.expect_ok();
     assert!(directory.is_dir());
 }

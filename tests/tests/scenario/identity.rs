@@ -6,8 +6,8 @@ use base64::Engine as _;
 use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
 
-use self::support::{IDLE, curl, durable, job, read, template, until_event, until_file};
-use super::containers::{events, run, until_status};
+use self::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_event, until_file};
+use super::containers::{run_job, task_events, until_status};
 
 fn claims(jwt: &str) -> Value {
     let payload = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(jwt.trim().split('.').nth(1).unwrap());
@@ -15,22 +15,24 @@ fn claims(jwt: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn identities_are_renewed_and_open_the_task_api_also_after_an_agent_restart() {
+async fn identities_are_renewed_and_authenticate_to_the_task_api_across_a_restart() {
     let mut agent = Agent::durable().await;
     let blocks = "identity {\n env = true\n file = true\n}\nenv {\n COPY = \"${NOMAD_TOKEN}\"\n}\n\
                   identity {\n name = \"db\"\n aud = [\"db.example\"]\n file = true\n ttl = \"2s\"\n \
                   change_mode = \"signal\"\n change_signal = \"SIGHUP\"\n}";
-    let script = format!("trap 'echo >> local/signals' HUP; echo $COPY >> local/starts; {IDLE}");
-    run(&agent, "app", &job("app", &script, blocks)).await;
+    let script = format!("trap 'echo >> local/signals' HUP; echo $COPY >> local/starts; {IDLE_SCRIPT}");
+    run_job(&agent, "app", &job("app", &script, blocks)).await;
     let allocation = until_status(&agent, "app", "running").await;
     let token = until_file(&agent, &allocation, "local/starts", |text| text.ends_with('\n')).await.trim().to_owned();
-    assert_eq!(read(&agent, &allocation, "secrets/nomad_token"), token);
+    assert_eq!(read_task_file(&agent, &allocation, "secrets/nomad_token"), token);
     assert_eq!(claims(&token)["sub"], "global:default:app:g:t:default");
 
     agent.kill();
     agent.restart().await;
-    let (first, signals) =
-        (read(&agent, &allocation, "secrets/nomad_db.jwt"), read(&agent, &allocation, "local/signals"));
+    let (first, signals) = (
+        read_task_file(&agent, &allocation, "secrets/nomad_db.jwt"),
+        read_task_file(&agent, &allocation, "local/signals"),
+    );
     assert!(claims(&first)["aud"].to_string().contains("db.example") && claims(&first)["exp"].is_number());
     until_file(&agent, &allocation, "secrets/nomad_db.jwt", |text| text != first).await;
     until_file(&agent, &allocation, "local/signals", |text| text.len() > signals.len()).await;
@@ -40,10 +42,10 @@ async fn identities_are_renewed_and_open_the_task_api_also_after_an_agent_restar
     let call = "for t in '' nonsense $NOMAD_TOKEN; do curl -s -o /dev/null -w '%{http_code} ' --unix-socket secrets/api.sock \
                 -H \"X-Nomad-Token: $t\" http://localhost/v1/services; done";
     assert_eq!(
-        agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", call]).await.ok(),
+        agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", call]).await.expect_ok(),
         "401 403 200 "
     );
-    assert_eq!(read(&agent, &allocation, "local/starts").trim(), token);
+    assert_eq!(read_task_file(&agent, &allocation, "local/starts").trim(), token);
     assert!(!agent.log().contains(&token));
 }
 
@@ -52,22 +54,28 @@ async fn a_secret_block_waits_for_its_variable_and_stays_out_of_events() {
     let agent = Agent::durable().await;
     let secret = "secret \"db\" {\n provider = \"nomad\"\n path = \"db\"\n}\n";
     let env = |key: &str| format!("{secret}env {{\n PASSWORD = \"${{secret.db.{key}}}\"\n}}");
-    run(&agent, "app", &job("app", &format!("printf %s \"$PASSWORD\" > local/seen; {IDLE}"), &env("password"))).await;
-    run(&agent, "typo", &job("typo", IDLE, &env("pasword"))).await;
-    run(&agent, "leak", &job("leak", IDLE, secret).replace("/bin/sh", "/missing/${secret.db.password}")).await;
+    run_job(
+        &agent,
+        "app",
+        &job("app", &format!("printf %s \"$PASSWORD\" > local/seen; {IDLE_SCRIPT}"), &env("password")),
+    )
+    .await;
+    run_job(&agent, "typo", &job("typo", IDLE_SCRIPT, &env("pasword"))).await;
+    run_job(&agent, "leak", &job("leak", IDLE_SCRIPT, secret).replace("/bin/sh", "/missing/${secret.db.password}"))
+        .await;
     agent.ctl_with_retry(&["var", "put", "db", "password=hunter2 #\"x\"\ny"]).await;
 
     let allocation = until_status(&agent, "app", "running").await;
     until_file(&agent, &allocation, "local/seen", |text| text == "hunter2 #\"x\"\ny").await;
-    let typo = events(&until_status(&agent, "typo", "failed").await);
+    let typo = task_events(&until_status(&agent, "typo", "failed").await);
     assert!(typo.contains("${secret.db.pasword} does not exist; there are: secret.db.password"), "{typo}");
-    let leak = events(&until_status(&agent, "leak", "failed").await);
+    let leak = task_events(&until_status(&agent, "leak", "failed").await);
     assert!(leak.contains("[redacted]") && !leak.contains("hunter2") && !agent.log().contains("hunter2"), "{leak}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn turning_acls_on_withholds_data_from_templates_and_disturbs_no_task() {
-    let mut agent = Agent::start(&[], &durable("", "")).await;
+async fn enabling_acls_denies_template_reads_without_restarting_tasks() {
+    let mut agent = Agent::start(&[], &durable_config("", "")).await;
     let address = agent.address();
     let put = async |token: &str, path: &str, body: &str| {
         let (header, url) = (format!("X-Nomad-Token: {token}"), format!("{address}/v1/{path}"));
@@ -84,13 +92,13 @@ async fn turning_acls_on_withholds_data_from_templates_and_disturbs_no_task() {
     let shared = r#"{{ (nomadVar "shared").v }} {{ key "app/color" }} {{ range ls "app" }}{{ .Key }}{{ end }}"#;
     let blocks = template("local/shared", shared, "")
         + &template("local/own", r#"{{ (nomadVar "nomad/jobs/app").v }}"#, "change_mode = \"noop\"");
-    run(&agent, "app", &job("app", &format!("echo >> local/starts; {IDLE}"), &blocks)).await;
+    run_job(&agent, "app", &job("app", &format!("echo >> local/starts; {IDLE_SCRIPT}"), &blocks)).await;
     let allocation = until_status(&agent, "app", "running").await;
-    assert_eq!(read(&agent, &allocation, "local/shared"), "one red color");
+    assert_eq!(read_task_file(&agent, &allocation, "local/shared"), "one red color");
 
     agent.kill();
     let configuration = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
-    agent.file("agent.hcl", &format!("{configuration}acl {{\n enabled = true\n}}\n"));
+    agent.write_file("agent.hcl", &format!("{configuration}acl {{\n enabled = true\n}}\n"));
     agent.spawn();
     let root: Value = serde_json::from_str(&put("", "acl/bootstrap", "{}").await).unwrap();
     let root = root["SecretID"].as_str().unwrap();
@@ -104,8 +112,8 @@ async fn turning_acls_on_withholds_data_from_templates_and_disturbs_no_task() {
         if body.contains("permission to read the variable shared@default") { Ok(()) } else { Err(body) }
     })
     .await;
-    assert_eq!(read(&agent, &allocation, "local/shared"), "one red color");
-    assert_eq!(read(&agent, &allocation, "local/starts"), "\n");
+    assert_eq!(read_task_file(&agent, &allocation, "local/shared"), "one red color");
+    assert_eq!(read_task_file(&agent, &allocation, "local/starts"), "\n");
 
     let rules = "namespace \"default\" {\n variables {\n path \"shared\" {\n capabilities = [\"read\"]\n }\n }\n}\n\
                  kv \"app/*\" {\n policy = \"read\"\n}\n";
@@ -115,10 +123,10 @@ async fn turning_acls_on_withholds_data_from_templates_and_disturbs_no_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_waits_for_a_secret_says_so_and_can_be_stopped() {
+async fn task_waiting_for_a_secret_reports_it_and_can_be_stopped() {
     let agent = Agent::dev().await;
-    run(&agent, "app", &job("app", IDLE, "secret \"db\" {\n provider = \"nomad\"\n path = \"db\"\n}")).await;
+    run_job(&agent, "app", &job("app", IDLE_SCRIPT, "secret \"db\" {\n provider = \"nomad\"\n path = \"db\"\n}")).await;
     until_event(&agent, "app", "waiting for the variable").await;
-    agent.ctl(&["job", "stop", "-detach", "app"]).await.ok();
+    agent.ctl(&["job", "stop", "-detach", "app"]).await.expect_ok();
     until_status(&agent, "app", "complete").await;
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::jobs;
 
 /// Reports a skip and returns true if tasks cannot be isolated here.
-pub async fn skip(agent: &Agent) -> bool {
+pub async fn skip_without_exec(agent: &Agent) -> bool {
     let nodes = agent.get("/v1/nodes").await;
     let driver = &nodes[0]["Drivers"]["exec"];
     let unavailable = driver["Detected"] != true;
@@ -16,42 +16,43 @@ pub async fn skip(agent: &Agent) -> bool {
     unavailable
 }
 
-/// Converts a raw_exec job to the exec driver; `more` is added to the task's config.
-pub fn exec(job: &str, more: &str) -> String {
-    job.replace("driver = \"raw_exec\"", "driver = \"exec\"").replace("config {\n", &format!("config {{\n{more}\n"))
+/// Converts a raw_exec job to the exec driver; `extra` is added to the task's config.
+pub fn to_exec_job(job: &str, extra: &str) -> String {
+    job.replace("driver = \"raw_exec\"", "driver = \"exec\"").replace("config {\n", &format!("config {{\n{extra}\n"))
 }
 
 /// Runs a job, and returns the output of its only allocation once it has completed.
-async fn output(agent: &Agent, name: &str, text: &str) -> String {
+async fn run_for_output(agent: &Agent, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
-    agent.file(&file, text);
-    agent.ctl(&["job", "run", "-detach", &file]).await.ok();
-    let ended =
-        |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
-    let all = agent.allocations_until(name, "the allocation is terminal", ended).await;
-    let id = all[0]["ID"].as_str().unwrap();
-    let logs = agent.ctl(&["alloc", "logs", id]).await.ok();
-    let errors = agent.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
-    assert_eq!(all[0]["ClientStatus"], "complete", "{}\n{logs}\n{errors}", all[0]["TaskStates"]);
+    agent.write_file(&file, text);
+    agent.ctl(&["job", "run", "-detach", &file]).await.expect_ok();
+    let is_terminal = |allocations: &[Value]| {
+        allocations.iter().any(|allocation| matches!(allocation["ClientStatus"].as_str(), Some("complete" | "failed")))
+    };
+    let allocations = agent.wait_for_allocations(name, "the allocation is terminal", is_terminal).await;
+    let id = allocations[0]["ID"].as_str().unwrap();
+    let logs = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
+    let errors = agent.ctl(&["alloc", "logs", "-stderr", id]).await.expect_ok();
+    assert_eq!(allocations[0]["ClientStatus"], "complete", "{}\n{logs}\n{errors}", allocations[0]["TaskStates"]);
     logs
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_sees_only_its_root_and_cannot_write_the_host() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_exec(&agent).await {
         return;
     }
     let script = "echo pid $$; id -un; pwd; ls / | tr '\\n' ' '; echo\necho $NOMAD_ALLOC_DIR $NOMAD_TASK_DIR $NOMAD_SECRETS_DIR\n\
         touch /usr/x /etc/x 2>/dev/null || echo read-only\nls -d /home /root /private/x 2>/dev/null\n\
         echo a > /local/a; echo b > /alloc/data/b; echo c > /secrets/c; echo d > /tmp/d; cat /local/a /alloc/data/b /secrets/c /tmp/d\n\
         grep CapBnd /proc/self/status; ls /proc | grep -c '^[0-9]'";
-    let job = exec(&jobs::batch("sees", 1, script), "cap_drop = [\"all\"]\ncap_add = [\"sys_chroot\"]");
-    let out = output(&agent, "sees", &job).await;
+    let job = to_exec_job(&jobs::batch("sees", 1, script), "cap_drop = [\"all\"]\ncap_add = [\"sys_chroot\"]");
+    let out = run_for_output(&agent, "sees", &job).await;
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines[..3], ["pid 1", "nobody", "/"], "{out}");
     for name in ["alloc", "bin", "dev", "etc", "local", "proc", "secrets", "tmp", "usr"] {
-        assert!(lines[3].split(' ').any(|one| one == name), "{name}: {out}");
+        assert!(lines[3].split(' ').any(|entry| entry == name), "{name}: {out}");
     }
     assert!(!lines[3].contains("home") && !lines[3].contains("srv"), "{out}");
     assert_eq!(lines[4..10], ["/alloc /local /secrets", "read-only", "a", "b", "c", "d"], "{out}");
@@ -63,17 +64,17 @@ async fn a_task_sees_only_its_root_and_cannot_write_the_host() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_exec(&agent).await {
         return;
     }
-    let more = "dynamic_user = true\nno_new_privileges = true\nseccomp = \"default\"\nnice = 3\nulimit = { nofile = \"50:60\" }";
+    let extra = "dynamic_user = true\nno_new_privileges = true\nseccomp = \"default\"\nnice = 3\nulimit = { nofile = \"50:60\" }";
     let script = "id -u; nice; ulimit -Sn; grep -E 'NoNewPrivs|Seccomp:' /proc/self/status | tr -d '\\t\\n'; sleep 1";
-    let job = exec(&jobs::batch("own", 2, script), more);
-    agent.file("own.nomad.hcl", &job);
-    agent.ctl(&["job", "run", "--wait", "own.nomad.hcl"]).await.ok();
+    let job = to_exec_job(&jobs::batch("own", 2, script), extra);
+    agent.write_file("own.nomad.hcl", &job);
+    agent.ctl(&["job", "run", "--wait", "own.nomad.hcl"]).await.expect_ok();
     let mut users = Vec::new();
     for allocation in agent.allocations("own").await {
-        let out = agent.ctl(&["alloc", "logs", allocation["ID"].as_str().unwrap()]).await.ok();
+        let out = agent.ctl(&["alloc", "logs", allocation["ID"].as_str().unwrap()]).await.expect_ok();
         let (user, rest) = out.split_once('\n').unwrap();
         assert_eq!(rest, "3\n50\nNoNewPrivs:1Seccomp:2", "{out}");
         users.push(user.parse::<u32>().unwrap());
@@ -84,25 +85,25 @@ async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
         .await;
 
     // Invalid settings are reported at registration.
-    for (more, expected) in [
+    for (extra, expected) in [
         ("nice = 30", "\"nice\" of driver \"exec\" must be between -20 and 19, not 30"),
         ("ulimit = { files = 5 }", "there is no such limit"),
         ("io_write_bandwidth_max = { \"/srv\" = \"fast\" }", "not a number like 5000000 or 5M"),
         ("seccomp = \"strict\"", "must be \"default\" or \"unconfined\""),
     ] {
-        agent.file("wrong.nomad.hcl", &exec(&jobs::batch("wrong", 1, "exit 0"), more));
+        agent.write_file("wrong.nomad.hcl", &to_exec_job(&jobs::batch("wrong", 1, "exit 0"), extra));
         let refused = agent.ctl(&["job", "run", "wrong.nomad.hcl"]).await.code(1);
-        assert!(refused.err.contains(expected), "{refused:?}");
+        assert!(refused.stderr.contains(expected), "{refused:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exec_start_failures_are_reported() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_exec(&agent).await {
         return;
     }
-    let job = |name: &str| exec(&jobs::batch(name, 1, "exit 0"), "");
+    let job = |name: &str| to_exec_job(&jobs::batch(name, 1, "exit 0"), "");
     let cases = [
         ("user", job("user").replace("driver =", "user = \"nobody-such\"\n      driver ="), "unknown user nobody-such"),
         (
@@ -110,49 +111,56 @@ async fn exec_start_failures_are_reported() {
             job("binary").replace("/bin/sh", "/no/such/program"),
             "\"/no/such/program\" not found inside the task's root",
         ),
-        ("caps", exec(&jobs::batch("caps", 1, "exit 0"), "cap_add = [\"sys_admin\"]"), "the agent's allow_caps"),
+        ("caps", to_exec_job(&jobs::batch("caps", 1, "exit 0"), "cap_add = [\"sys_admin\"]"), "the agent's allow_caps"),
     ];
     for (name, text, expected) in cases {
         let file = format!("{name}.nomad.hcl");
-        agent.file(&file, &text);
-        agent.ctl(&["job", "run", "-detach", &file]).await.ok();
-        let all = agent
-            .allocations_until(name, "the allocation has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
+        agent.write_file(&file, &text);
+        agent.ctl(&["job", "run", "-detach", &file]).await.expect_ok();
+        let allocations = agent
+            .wait_for_allocations(name, "the allocation has failed", |allocations| {
+                allocations.iter().any(|allocation| allocation["ClientStatus"] == "failed")
+            })
             .await;
-        let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
+        let events = allocations[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         assert!(events.iter().any(|event| event["DisplayMessage"].as_str().unwrap().contains(expected)), "{events:?}");
     }
     // An unknown key is rejected at registration.
-    agent.file("key.nomad.hcl", &exec(&jobs::batch("key", 1, "exit 0"), "chroot = true"));
+    agent.write_file("key.nomad.hcl", &to_exec_job(&jobs::batch("key", 1, "exit 0"), "chroot = true"));
     let refused = agent.ctl(&["job", "run", "key.nomad.hcl"]).await.code(1);
-    assert!(refused.err.contains("\"chroot\""), "{refused:?}");
+    assert!(refused.stderr.contains("\"chroot\""), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oom_kill_is_reported() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_exec(&agent).await {
         return;
     }
-    agent.file("eats.nomad.hcl", &exec(&jobs::batch("eats", 1, "exec perl -e '$x = \"a\" x 100_000_000'"), ""));
-    agent.ctl(&["job", "run", "-detach", "eats.nomad.hcl"]).await.ok();
-    let all = agent
-        .allocations_until("eats", "the allocation has failed", |all| all.iter().any(|one| one["ClientStatus"] == "failed"))
+    agent.write_file(
+        "eats.nomad.hcl",
+        &to_exec_job(&jobs::batch("eats", 1, "exec perl -e '$x = \"a\" x 100_000_000'"), ""),
+    );
+    agent.ctl(&["job", "run", "-detach", "eats.nomad.hcl"]).await.expect_ok();
+    let allocations = agent
+        .wait_for_allocations("eats", "the allocation has failed", |allocations| {
+            allocations.iter().any(|allocation| allocation["ClientStatus"] == "failed")
+        })
         .await;
-    let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
-    let ended = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
-    assert!(ended["DisplayMessage"].as_str().unwrap().contains("OOM"), "{ended}");
+    let events = allocations[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
+    let terminated = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
+    assert!(terminated["DisplayMessage"].as_str().unwrap().contains("OOM"), "{terminated}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
+async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
     let mut agent = Agent::durable().await;
-    if skip(&agent).await {
+    if skip_without_exec(&agent).await {
         return;
     }
     let script = "trap 'echo signalled' USR1\necho $$ > /local/pid\nhostname > /dev/null\nwhile :; do sleep 0.02; done";
-    agent.file("stays.nomad.hcl", &exec(&jobs::service("stays", 1, "", script), ""));
-    agent.ctl(&["job", "run", "stays.nomad.hcl"]).await.ok();
+    agent.write_file("stays.nomad.hcl", &to_exec_job(&jobs::service("stays", 1, "", script), ""));
+    agent.ctl(&["job", "run", "stays.nomad.hcl"]).await.expect_ok();
     let id = agent.allocations("stays").await[0]["ID"].as_str().unwrap().to_owned();
     let directory = agent.path().join("data/alloc").join(&id).join("t/local");
     until("the task has written its PID", || async {
@@ -165,29 +173,31 @@ async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
 
     agent.kill();
     agent.restart().await;
-    agent.node_ready().await;
-    let inside = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", &id, "/bin/sh", "-c", script];
+    agent.wait_until_node_ready().await;
+    let exec_args = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", &id, "/bin/sh", "-c", script];
     until("the task is adopted", || async {
-        let result = agent.ctl(&inside("id -un; ls -d /root 2>/dev/null; cat /local/pid; echo $NOMAD_TASK_DIR")).await;
-        if result.code == 0 && result.out == "nobody\n1\n/local\n" { Ok(()) } else { Err(result) }
+        let result =
+            agent.ctl(&exec_args("id -un; ls -d /root 2>/dev/null; cat /local/pid; echo $NOMAD_TASK_DIR")).await;
+        if result.code == 0 && result.stdout == "nobody\n1\n/local\n" { Ok(()) } else { Err(result) }
     })
     .await;
-    agent.ctl(&inside("exit 9")).await.code(9);
-    agent.ctl(&["alloc", "signal", "-s", "SIGUSR1", &id]).await.ok();
+    agent.ctl(&exec_args("exit 9")).await.code(9);
+    agent.ctl(&["alloc", "signal", "-s", "SIGUSR1", &id]).await.expect_ok();
     until("the signal has arrived", || async {
-        let text = agent.ctl(&["alloc", "logs", &id]).await.out;
+        let text = agent.ctl(&["alloc", "logs", &id]).await.stdout;
         if text.contains("signalled") { Ok(()) } else { Err(text) }
     })
     .await;
     let stats = agent.get(&format!("/v1/client/allocation/{id}/stats")).await;
     assert!(stats["ResourceUsage"]["MemoryStats"]["Usage"].as_u64().is_some_and(|bytes| bytes > 0), "{stats}");
-    agent.ctl(&["alloc", "restart", &id]).await.ok();
+    agent.ctl(&["alloc", "restart", &id]).await.expect_ok();
     agent
-        .allocations_until("stays", "the task has restarted", |all| {
-            all[0]["TaskStates"]["t"]["Restarts"] == 1 && all[0]["TaskStates"]["t"]["State"] == "running"
+        .wait_for_allocations("stays", "the task has restarted", |allocations| {
+            allocations[0]["TaskStates"]["t"]["Restarts"] == 1
+                && allocations[0]["TaskStates"]["t"]["State"] == "running"
         })
         .await;
-    agent.ctl(&["job", "stop", "-purge", "stays"]).await.ok();
+    agent.ctl(&["job", "stop", "-purge", "stays"]).await.expect_ok();
     until("all of the task's processes have exited", || async {
         if process::with_environment(&id).is_empty() { Ok(()) } else { Err(process::with_environment(&id)) }
     })
@@ -195,7 +205,7 @@ async fn isolated_tasks_outlive_a_killed_agent_and_everything_works_on_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
+async fn java_driver_runs_a_class_with_the_host_jvm_in_a_private_root() {
     let agent = Agent::dev().await;
     let drivers = agent.get("/v1/nodes").await[0]["Drivers"].clone();
     if drivers["java"]["Detected"] != true {
@@ -203,7 +213,7 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
         return;
     }
     assert!(
-        drivers["java"]["Attributes"]["driver.java.version"].as_str().is_some_and(|it| !it.is_empty()),
+        drivers["java"]["Attributes"]["driver.java.version"].as_str().is_some_and(|version| !version.is_empty()),
         "{drivers}"
     );
     // keytool ships with every Java, so the test needs no JAR of its own.
@@ -214,24 +224,25 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
     let rest = &tail[tail.find("      resources {").unwrap()..];
     let config = "config {\n  class = \"sun.security.tools.keytool.Main\"\n  args = [\"-list\", \"-cacerts\", \"-storepass\", \"changeit\"]\n  \
         jvm_options = [\"-Xmx64m\", \"-XshowSettings:properties\"]\n}\n";
-    agent.file("runs.nomad.hcl", &format!("{head}{config}{rest}"));
-    agent.ctl(&["job", "run", "-detach", "runs.nomad.hcl"]).await.ok();
-    let ended =
-        |all: &[Value]| all.iter().any(|one| matches!(one["ClientStatus"].as_str(), Some("complete" | "failed")));
-    let all = agent.allocations_until("runs", "the allocation is terminal", ended).await;
-    let id = all[0]["ID"].as_str().unwrap();
-    let printed = agent.ctl(&["alloc", "logs", "-stderr", id]).await.ok();
-    let out = agent.ctl(&["alloc", "logs", id]).await.ok();
+    agent.write_file("runs.nomad.hcl", &format!("{head}{config}{rest}"));
+    agent.ctl(&["job", "run", "-detach", "runs.nomad.hcl"]).await.expect_ok();
+    let is_terminal = |allocations: &[Value]| {
+        allocations.iter().any(|allocation| matches!(allocation["ClientStatus"].as_str(), Some("complete" | "failed")))
+    };
+    let allocations = agent.wait_for_allocations("runs", "the allocation is terminal", is_terminal).await;
+    let id = allocations[0]["ID"].as_str().unwrap();
+    let printed = agent.ctl(&["alloc", "logs", "-stderr", id]).await.expect_ok();
+    let out = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
     assert!(printed.contains("user.dir = /\n") && printed.contains("user.name = nobody"), "{printed}");
-    assert!(all[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{printed}");
+    assert!(allocations[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{printed}");
     // A missing class or JAR is reported at the start, because either may be created later.
-    agent.file(
+    agent.write_file(
         "none.nomad.hcl",
         &format!("{}config {{\n  args = [\"x\"]\n}}\n{rest}", head.replace("\"runs\"", "\"none\"")),
     );
-    agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.ok();
-    let all = agent.allocations_until("none", "the allocation is terminal", ended).await;
-    let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
+    agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.expect_ok();
+    let allocations = agent.wait_for_allocations("none", "the allocation is terminal", is_terminal).await;
+    let events = allocations[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
     assert!(
         events.iter().any(|event| event["DisplayMessage"].as_str().unwrap().contains("\"jar_path\"")),
         "{events:?}"
@@ -239,9 +250,9 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nginx_serves_from_a_root_of_its_own() {
+async fn nginx_serves_from_a_private_root() {
     let agent = Agent::dev().await;
-    if skip(&agent).await {
+    if skip_without_exec(&agent).await {
         return;
     }
     let script = "cd /local; echo served > index.html\n\
@@ -249,10 +260,10 @@ async fn nginx_serves_from_a_root_of_its_own() {
         proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi; \
         server { listen $NOMAD_PORT_http; root /local; } }\" > nginx.conf\nexec /usr/sbin/nginx -e stderr -p /local -c /local/nginx.conf";
     let network = "network {\n  port \"http\" {}\n}\n";
-    agent.file("web.nomad.hcl", &exec(&jobs::service("web", 1, network, script), ""));
-    agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
-    let all = agent.allocations("web").await;
-    let port = &all[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
+    agent.write_file("web.nomad.hcl", &to_exec_job(&jobs::service("web", 1, network, script), ""));
+    agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
+    let allocations = agent.allocations("web").await;
+    let port = &allocations[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
     until("nginx responds", || async {
         let url = format!("http://127.0.0.1:{port}/");
         let curl_output = std::process::Command::new("curl").args(["-sSf", &url]).output().unwrap();
@@ -267,7 +278,7 @@ async fn nginx_serves_from_a_root_of_its_own() {
     // The request is logged after the response.
     until("the request is logged", || async {
         let logs = agent.ctl(&["alloc", "logs", "-job", "web"]).await;
-        if logs.out.contains("\"GET / HTTP/1.1\" 200") { Ok(()) } else { Err(logs) }
+        if logs.stdout.contains("\"GET / HTTP/1.1\" 200") { Ok(()) } else { Err(logs) }
     })
     .await;
 }

@@ -1,13 +1,13 @@
 //! Job files for scenarios. They need few resources, so that many fit on a node.
 
-/// A service job that runs one shell script under raw_exec and is healthy at once. `inner` is added to the group.
-pub fn service(name: &str, count: usize, inner: &str, script: &str) -> String {
-    job(name, "service", count, &format!("update {{\n  min_healthy_time = \"0s\"\n}}\n{inner}"), script)
+/// A service job that runs one shell script under raw_exec and is healthy at once. `group_blocks` is added to the group.
+pub fn service(name: &str, count: usize, group_blocks: &str, script: &str) -> String {
+    job(name, "service", count, &format!("update {{\n  min_healthy_time = \"0s\"\n}}\n{group_blocks}"), script)
 }
 
 /// A batch job of one shell command that is tried once.
 pub fn batch(name: &str, count: usize, script: &str) -> String {
-    job(name, "batch", count, ONCE, script)
+    job(name, "batch", count, NO_RETRIES, script)
 }
 
 /// The same job with a very long `kill_timeout`.
@@ -16,14 +16,14 @@ pub fn with_long_kill_timeout(job: &str) -> String {
 }
 
 /// Disables restarts and rescheduling.
-pub const ONCE: &str =
+pub const NO_RETRIES: &str =
     "restart {\n  attempts = 0\n  mode = \"fail\"\n}\nreschedule {\n  attempts = 0\n  unlimited = false\n}\n";
 
 /// A job of one group `g` with one task `t`.
-pub fn job(name: &str, kind: &str, count: usize, inner: &str, script: &str) -> String {
+pub fn job(name: &str, kind: &str, count: usize, group_blocks: &str, script: &str) -> String {
     let task = task("t", script);
     format!(
-        "job \"{name}\" {{\n  type = \"{kind}\"\n  group \"g\" {{\n    count = {count}\n    ephemeral_disk {{\n      size = 16\n    }}\n{inner}\n{task}  }}\n}}\n"
+        "job \"{name}\" {{\n  type = \"{kind}\"\n  group \"g\" {{\n    count = {count}\n    ephemeral_disk {{\n      size = 16\n    }}\n{group_blocks}\n{task}  }}\n}}\n"
     )
 }
 

@@ -10,7 +10,7 @@ use nomadd_tests::Agent;
 use nomadd_tests::agent::binary;
 use nomadd_tests::image::Registry;
 
-use super::containers::{docker, events, output, run, skip, until_status};
+use super::containers::{run_for_output, run_job, skip_without_docker, task_events, to_docker_job, until_status};
 use super::jobs;
 
 /// Another process writes the copy, since a file that this one has open for writing cannot be executed.
@@ -19,7 +19,7 @@ fn install(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn installed_programs_run_tasks_and_a_missing_or_failing_launcher_is_named() {
+async fn installed_binaries_run_tasks_and_report_a_missing_or_failing_launcher() {
     let directory = tempfile::tempdir().unwrap();
     for name in ["nomadd", "nomadd-executor", "nomadd-image"] {
         install(&binary(name), &directory.path().join(name));
@@ -27,19 +27,19 @@ async fn installed_programs_run_tasks_and_a_missing_or_failing_launcher_is_named
     let mut agent = Agent::prepare(&["-dev"], "");
     agent.program = directory.path().join("nomadd");
     agent.restart().await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let log = agent.log();
     assert!(log.contains("nomadd-launcher is missing") && log.contains("cargo install --locked --git"), "{log}");
-    assert_eq!(output(&agent, "plain", &jobs::batch("plain", 1, "echo plain")).await, "plain\n");
-    if skip(&agent).await {
+    assert_eq!(run_for_output(&agent, "plain", &jobs::batch("plain", 1, "echo plain")).await, "plain\n");
+    if skip_without_docker(&agent).await {
         return;
     }
     let registry = Registry::start().await;
     let image = registry.push("installed:1", "echo from the image > etc/motd", &[]);
-    let job = |name: &str| docker(&jobs::batch(name, 1, "cat /etc/motd"), &image, "");
+    let job = |name: &str| to_docker_job(&jobs::batch(name, 1, "cat /etc/motd"), &image, "");
     let fails_with = async |name: &str, cause: &str| {
-        run(&agent, name, &job(name)).await;
-        let events = events(&until_status(&agent, name, "failed").await);
+        run_job(&agent, name, &job(name)).await;
+        let events = task_events(&until_status(&agent, name, "failed").await);
         assert!(events.contains(cause), "{events}");
     };
     let launcher = directory.path().join("nomadd-launcher");
@@ -49,5 +49,5 @@ async fn installed_programs_run_tasks_and_a_missing_or_failing_launcher_is_named
     fs::set_permissions(&launcher, fs::Permissions::from_mode(0o757)).unwrap();
     fails_with("writable", "because other users can write to").await;
     fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755)).unwrap();
-    assert_eq!(output(&agent, "works", &job("works")).await, "from the image\n");
+    assert_eq!(run_for_output(&agent, "works", &job("works")).await, "from the image\n");
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use nomadd_api::{ApiError, Request};
 use nomadd_tests::agent::free_port;
-use nomadd_tests::cluster::{server, tls, try_get};
+use nomadd_tests::cluster::{server, tls_config, try_get};
 use nomadd_tests::ctl::ctl;
 use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use super::jobs;
 
 const ACL: &str = "acl {\n  enabled = true\n}\n";
 /// The secret of the bootstrap token.
-const ROOT: &str = "00000000-0000-4000-8000-0000000000aa";
+const ROOT_TOKEN: &str = "00000000-0000-4000-8000-0000000000aa";
 /// The address for commands that need no agent.
 const NO_AGENT: &str = "http://127.0.0.1:1";
 const OIDC_PROVIDER: &str = "oidc-provider@9.16.1";
@@ -33,11 +33,11 @@ async fn post(agent: &Agent, token: &str, path: &str, body: Value) -> Result<Val
 }
 
 /// Bootstraps, and writes the policy `reader` and the role `ops` that has it.
-async fn set_up(agent: &Agent) {
-    until("ACLs are bootstrapped", || post(agent, "", "bootstrap", json!({"BootstrapSecret": ROOT}))).await;
+async fn bootstrap_acls(agent: &Agent) {
+    until("ACLs are bootstrapped", || post(agent, "", "bootstrap", json!({"BootstrapSecret": ROOT_TOKEN}))).await;
     let policy = json!({"Name": "reader", "Rules": "namespace \"default\" { policy = \"read\" }"});
-    post(agent, ROOT, "policy/reader", policy).await.unwrap();
-    post(agent, ROOT, "role", json!({"Name": "ops", "Policies": [{"Name": "reader"}]})).await.unwrap();
+    post(agent, ROOT_TOKEN, "policy/reader", policy).await.unwrap();
+    post(agent, ROOT_TOKEN, "role", json!({"Name": "ops", "Policies": [{"Name": "reader"}]})).await.unwrap();
 }
 
 async fn assert_is_reader(agent: &Agent, token: &Value) {
@@ -49,13 +49,13 @@ async fn assert_is_reader(agent: &Agent, token: &Value) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_identity_signs_in_through_the_jwks_and_a_binding_rule() {
     let agent = Agent::start(&["-dev"], ACL).await;
-    set_up(&agent).await;
+    bootstrap_acls(&agent).await;
     let identity = "identity {\n name = \"sso\"\n aud = [\"sso\"]\n ttl = \"1h\"\n file = true\n }\n driver ";
-    let copy = agent.path().join("identity.jwt");
-    let script = format!("cp secrets/nomad_sso.jwt {0}.new; mv {0}.new {0}", copy.display());
-    agent.file("ops.nomad.hcl", &jobs::batch("ops", 1, &script).replacen("driver ", identity, 1));
-    agent.ctl(&["job", "run", "-detach", "-token", ROOT, "ops.nomad.hcl"]).await.ok();
-    let jwt = until("the task has its identity", || async { std::fs::read_to_string(&copy) }).await;
+    let jwt_path = agent.path().join("identity.jwt");
+    let script = format!("cp secrets/nomad_sso.jwt {0}.new; mv {0}.new {0}", jwt_path.display());
+    agent.write_file("ops.nomad.hcl", &jobs::batch("ops", 1, &script).replacen("driver ", identity, 1));
+    agent.ctl(&["job", "run", "-detach", "-token", ROOT_TOKEN, "ops.nomad.hcl"]).await.expect_ok();
+    let jwt = until("the task has its identity", || async { std::fs::read_to_string(&jwt_path) }).await;
 
     let method = |audience: &str| {
         let config = json!({
@@ -67,14 +67,14 @@ async fn a_workload_identity_signs_in_through_the_jwks_and_a_binding_rule() {
         json!({"Name": "jobs", "Type": kind, "TokenLocality": "local", "MaxTokenTTL": "5m", "TokenNameFormat": format, "Config": config})
     };
     let login = || post(&agent, "", "login", json!({"AuthMethodName": "jobs", "LoginToken": jwt}));
-    post(&agent, ROOT, "auth-method", method("another")).await.unwrap();
+    post(&agent, ROOT_TOKEN, "auth-method", method("another")).await.unwrap();
     assert_eq!(login().await, Err((401, "unable to validate provided token: invalid audience (aud) claim".into())));
-    post(&agent, ROOT, "auth-method/jobs", method("sso")).await.unwrap();
+    post(&agent, ROOT_TOKEN, "auth-method/jobs", method("sso")).await.unwrap();
     let rule = json!({"AuthMethod": "jobs", "Selector": "value.task == \"admin\"", "BindType": "management"});
-    post(&agent, ROOT, "binding-rule", rule).await.unwrap();
+    post(&agent, ROOT_TOKEN, "binding-rule", rule).await.unwrap();
     assert_eq!(login().await, Err((400, "no role or policy bindings matched".into())));
     let rule = json!({"AuthMethod": "jobs", "Selector": "value.task == \"t\"", "BindType": "role", "BindName": "${value.job}"});
-    post(&agent, ROOT, "binding-rule", rule).await.unwrap();
+    post(&agent, ROOT_TOKEN, "binding-rule", rule).await.unwrap();
     let token = login().await.unwrap();
     assert_eq!([&token["Name"], &token["Roles"][0]["Name"], &token["ExpirationTTL"]], ["jobs-ops", "ops", "5m0s"]);
     assert_is_reader(&agent, &token).await;
@@ -85,9 +85,9 @@ async fn a_workload_identity_signs_in_through_the_jwks_and_a_binding_rule() {
 #[ignore = "slow: installs npm's oidc-provider"]
 async fn a_user_signs_in_at_a_real_oidc_provider() {
     let agent = Agent::start(&["-dev"], ACL).await;
-    set_up(&agent).await;
-    agent.file("package.json", "{}");
-    agent.file("provider.mjs", include_str!("login/provider.mjs"));
+    bootstrap_acls(&agent).await;
+    agent.write_file("package.json", "{}");
+    agent.write_file("provider.mjs", include_str!("login/provider.mjs"));
     let install = ["install", "--ignore-scripts", "--no-audit", "--no-fund", OIDC_PROVIDER];
     let installed = Command::new("npm").args(install).current_dir(agent.path()).output().await.unwrap();
     assert!(installed.status.success(), "{installed:?}");
@@ -104,14 +104,14 @@ async fn a_user_signs_in_at_a_real_oidc_provider() {
     });
     let method =
         json!({"Name": "sso", "Type": "OIDC", "TokenLocality": "global", "MaxTokenTTL": "1h", "Config": config});
-    let stored = post(&agent, ROOT, "auth-method", method).await.unwrap();
+    let stored = post(&agent, ROOT_TOKEN, "auth-method", method).await.unwrap();
     assert_eq!(stored["Config"]["OIDCClientSecret"], "redacted");
-    post(&agent, ROOT, "auth-method/sso", stored).await.unwrap();
+    post(&agent, ROOT_TOKEN, "auth-method/sso", stored).await.unwrap();
     let rule =
         json!({"AuthMethod": "sso", "Selector": "\"ops\" in list.groups", "BindType": "role", "BindName": "ops"});
-    post(&agent, ROOT, "binding-rule", rule).await.unwrap();
+    post(&agent, ROOT_TOKEN, "binding-rule", rule).await.unwrap();
 
-    let begin = |redirect: &str| {
+    let auth_url = |redirect: &str| {
         post(
             &agent,
             "",
@@ -119,54 +119,57 @@ async fn a_user_signs_in_at_a_real_oidc_provider() {
             json!({"AuthMethodName": "sso", "ClientNonce": "mine", "RedirectURI": redirect}),
         )
     };
-    assert_eq!(begin(&format!("{issuer}/elsewhere")).await.unwrap_err().0, 400);
-    let url = until("the provider responds", || begin(&redirect)).await;
+    assert_eq!(auth_url(&format!("{issuer}/elsewhere")).await.unwrap_err().0, 400);
+    let url = until("the provider responds", || auth_url(&redirect)).await;
     let browser = ["--silent", "--location", "--noproxy", "*", "--cookie", "", url["AuthURL"].as_str().unwrap()];
     let page = Command::new("curl").args(browser).output().await.unwrap();
     let query: Value = serde_json::from_slice(&page.stdout).unwrap_or_else(|_| panic!("{page:?}"));
-    let complete = |nonce: &str| {
+    let complete_auth = |nonce: &str| {
         let body = json!({
             "AuthMethodName": "sso", "ClientNonce": nonce, "RedirectURI": redirect,
             "State": query["state"], "Code": query["code"], "Iss": query["iss"],
         });
         post(&agent, "", "oidc/complete-auth", body)
     };
-    assert_eq!(complete("another").await.unwrap_err().0, 400);
-    let token = complete("mine").await.unwrap();
+    assert_eq!(complete_auth("another").await.unwrap_err().0, 400);
+    let token = complete_auth("mine").await.unwrap();
     assert_eq!((&token["Name"], &token["Global"]), (&json!("OIDC-sso"), &json!(true)));
     assert_is_reader(&agent, &token).await;
-    let (status, message) = complete("mine").await.unwrap_err();
+    let (status, message) = complete_auth("mine").await.unwrap_err();
     assert!(status == 400 && message.contains("invalid_grant"), "a code works once: {message}");
 }
 
 /// Starts a server with mutual TLS; its certificate is created in `certificates`.
-async fn server_of(region: &str, certificates: &Path) -> Agent {
-    ctl(NO_AGENT, &["tls", "cert", "create", "-server", "-region", region], certificates).await.ok();
-    let tls = tls(certificates, "server").replace("/global-", &format!("/{region}-"));
+async fn start_region_server(region: &str, certificates: &Path) -> Agent {
+    ctl(NO_AGENT, &["tls", "cert", "create", "-server", "-region", region], certificates).await.expect_ok();
+    let tls = tls_config(certificates, "server").replace("/global-", &format!("/{region}-"));
     let mut agent = server(region, 1, "  authoritative_region = \"west\"\n");
-    let acl = format!("acl {{\n  enabled = true\n  replication_token = \"{ROOT}\"\n}}\n");
+    let acl = format!("acl {{\n  enabled = true\n  replication_token = \"{ROOT_TOKEN}\"\n}}\n");
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
-    agent.file("agent.hcl", &format!("region = \"{region}\"\n{tls}{acl}{text}"));
+    agent.write_file("agent.hcl", &format!("region = \"{region}\"\n{tls}{acl}{text}"));
     agent.spawn();
     agent
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_copies_global_tokens_and_sends_their_writes_to_the_authoritative_one() {
+async fn region_replicates_global_tokens_and_forwards_their_writes() {
     let certificates = tempfile::tempdir().unwrap();
-    ctl(NO_AGENT, &["tls", "ca", "create"], certificates.path()).await.ok();
-    let (mut west, east) = (server_of("west", certificates.path()).await, server_of("east", certificates.path()).await);
-    set_up(&west).await;
+    ctl(NO_AGENT, &["tls", "ca", "create"], certificates.path()).await.expect_ok();
+    let (mut west, east) = (
+        start_region_server("west", certificates.path()).await,
+        start_region_server("east", certificates.path()).await,
+    );
+    bootstrap_acls(&west).await;
     until("the regions know each other", || async {
         let join = Request::put("/v1/agent/join").query("address", east.serf_address());
-        send(&west, ROOT, join).await.map_err(|(_, message)| message)?;
+        send(&west, ROOT_TOKEN, join).await.map_err(|(_, message)| message)?;
         let regions = try_get(&east, "/v1/regions").await?;
         if regions == json!(["east", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })
     .await;
-    until("the role is replicated", || send(&east, ROOT, Request::get("/v1/acl/role/name/ops"))).await;
+    until("the role is replicated", || send(&east, ROOT_TOKEN, Request::get("/v1/acl/role/name/ops"))).await;
     let create = |global: bool| {
-        post(&east, ROOT, "token", json!({"Type": "client", "Roles": [{"Name": "ops"}], "Global": global}))
+        post(&east, ROOT_TOKEN, "token", json!({"Type": "client", "Roles": [{"Name": "ops"}], "Global": global}))
     };
     let (global, local) = (create(true).await.unwrap(), create(false).await.unwrap());
     let jobs = async |agent: &Agent, token: &Value| {
@@ -177,7 +180,7 @@ async fn a_region_copies_global_tokens_and_sends_their_writes_to_the_authoritati
     until("the global token is replicated", || jobs(&east, &global)).await;
 
     let path = format!("/v1/acl/token/{}", global["AccessorID"].as_str().unwrap());
-    send(&east, ROOT, Request::delete(path)).await.unwrap();
+    send(&east, ROOT_TOKEN, Request::delete(path)).await.unwrap();
     until("the token's deletion is replicated", || async {
         jobs(&east, &global).await.err().filter(|(status, _)| *status == 403).ok_or(())
     })

@@ -7,30 +7,30 @@ use super::jobs;
 #[tokio::test(flavor = "multi_thread")]
 async fn job_logs_are_searched_and_time_filters_need_a_journal() {
     let agent = Agent::start(&["-dev"], "client {\n  journal = false\n}\n").await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     let script = "for i in 1 2 3; do echo line $i; done; echo trouble >&2";
-    agent.file("web.nomad.hcl", &jobs::batch("web", 1, script));
-    agent.ctl(&["job", "run", "--wait", "web.nomad.hcl"]).await.ok();
+    agent.write_file("web.nomad.hcl", &jobs::batch("web", 1, script));
+    agent.ctl(&["job", "run", "--wait", "web.nomad.hcl"]).await.expect_ok();
     let logs = async |arguments: &[&str]| agent.ctl(&[&["job", "logs"], arguments, &["web"]].concat()).await;
 
-    let found = logs(&["-grep", "line [23]|TROUBLE"]).await.ok();
+    let found = logs(&["-grep", "line [23]|TROUBLE"]).await.expect_ok();
     let lines: Vec<&str> = found.lines().map(|line| line.split_once(" t ").unwrap().1).collect();
     assert_eq!(lines, ["| line 2", "| line 3"]);
-    let last = logs(&["--grep", "(?i)line|trouble", "-n", "1"]).await.ok();
+    let last = logs(&["--grep", "(?i)line|trouble", "-n", "1"]).await.expect_ok();
     assert!(last.contains(" t | line 3\n") && last.contains(" t ! trouble\n") && last.lines().count() == 2, "{last}");
-    assert_eq!(logs(&["-grep=nothing"]).await.ok(), "");
+    assert_eq!(logs(&["-grep=nothing"]).await.expect_ok(), "");
 
-    for time in ["-since=10m", "-until=now", "-journal"] {
-        let refused = logs(&[time]).await.code(1).err;
+    for time_flag in ["-since=10m", "-until=now", "-journal"] {
+        let refused = logs(&[time_flag]).await.code(1).stderr;
         assert!(refused.contains("client.journal is false"), "{refused}");
         assert!(refused.contains("'nomadctl job logs web' shows the log files"), "{refused}");
     }
-    let wrong = logs(&["-since", "soon"]).await.code(1).err;
-    assert!(wrong.contains("\"soon\" is not a time: use a duration (10m, 2h30m, 3d)"), "{wrong}");
-    let wrong = logs(&["-grep", "("]).await.code(1).err;
-    assert!(wrong.contains("unclosed group"), "{wrong}");
-    let wrong = logs(&["-f", "-until=now"]).await.code(1).err;
-    assert!(wrong.contains("cannot be used with"), "{wrong}");
+    let stderr = logs(&["-since", "soon"]).await.code(1).stderr;
+    assert!(stderr.contains("\"soon\" is not a time: use a duration (10m, 2h30m, 3d)"), "{stderr}");
+    let stderr = logs(&["-grep", "("]).await.code(1).stderr;
+    assert!(stderr.contains("unclosed group"), "{stderr}");
+    let stderr = logs(&["-f", "-until=now"]).await.code(1).stderr;
+    assert!(stderr.contains("cannot be used with"), "{stderr}");
 
     // The API enforces the same rules.
     let api = agent.api();

@@ -1,11 +1,11 @@
 //! The qemu driver, with a one-sector guest that prints a greeting on its serial port, and with a Linux guest.
 
-use nomadd_tests::machine::{Initrd, Kernel};
+use nomadd_tests::vm::{Initrd, Kernel};
 use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
 
 /// A disk whose boot sector writes a greeting to the first serial port and halts.
-fn image() -> Vec<u8> {
+fn boot_image() -> Vec<u8> {
     // xor ax,ax; mov ds,ax; mov si,greeting; mov dx,0x3f8; next: lodsb; test al,al; jz sleep; out dx,al; jmp next;
     // sleep: hlt; jmp sleep
     let code = [
@@ -19,7 +19,7 @@ fn image() -> Vec<u8> {
     sector
 }
 
-async fn skip(agent: &Agent) -> bool {
+async fn skip_without_qemu(agent: &Agent) -> bool {
     let missing = agent.get("/v1/nodes").await[0]["Drivers"]["qemu"]["Detected"] != true;
     if missing {
         eprintln!("SKIPPED: qemu-system-x86_64 is not installed (package qemu-system-x86)");
@@ -28,17 +28,17 @@ async fn skip(agent: &Agent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_down() {
+async fn vm_boots_its_image_forwards_ports_and_honours_graceful_shutdown() {
     let directory = tempfile::tempdir().unwrap();
-    std::fs::write(directory.path().join("guest.img"), image()).unwrap();
+    std::fs::write(directory.path().join("guest.img"), boot_image()).unwrap();
     let image_dir = directory.path().display();
     let agent = Agent::start(
         &["-dev"],
         &format!("plugin \"qemu\" {{\n  config {{\n    image_paths = [\"{image_dir}\"]\n  }}\n}}\n"),
     )
     .await;
-    agent.node_ready().await;
-    if skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if skip_without_qemu(&agent).await {
         return;
     }
     let job = |name: &str, config: Value, timeout: u64| {
@@ -51,52 +51,55 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
     };
     let image = directory.path().join("guest.img").display().to_string();
     // This guest ignores its power button, so only a graceful shutdown waits for it.
-    let runs = |name: &'static str, graceful: bool, timeout: u64| {
+    let case = |name: &'static str, graceful: bool, timeout: u64| {
         let config = json!({"image_path": image, "accelerator": "tcg", "graceful_shutdown": graceful,
             "args": ["-display", "none"], "port_map": {"in": 22}});
         (graceful, name, job(name, config, timeout).to_string())
     };
-    for (graceful, name, text) in [runs("orderly", true, 1_500_000_000), runs("abrupt", false, 25_000_000_000)] {
+    for (graceful, name, text) in [case("orderly", true, 1_500_000_000), case("abrupt", false, 25_000_000_000)] {
         let file = format!("{name}.json");
-        agent.file(&file, &text);
-        agent.ctl(&["job", "run", "-detach", "-json", &file]).await.ok();
-        let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-        let all = agent.allocations_until(name, "the task runs", running).await;
-        let id = all[0]["ID"].as_str().unwrap().to_owned();
+        agent.write_file(&file, &text);
+        agent.ctl(&["job", "run", "-detach", "-json", &file]).await.expect_ok();
+        let is_running =
+            |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");
+        let allocations = agent.wait_for_allocations(name, "the task runs", is_running).await;
+        let id = allocations[0]["ID"].as_str().unwrap().to_owned();
         until("the guest prints its greeting", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
-            if logs.out.contains("the guest is up") { Ok(()) } else { Err(logs) }
+            if logs.stdout.contains("the guest is up") { Ok(()) } else { Err(logs) }
         })
         .await;
-        let port = &all[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
+        let port = &allocations[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
         let address = format!("127.0.0.1:{port}");
         until("the host port is forwarded to the guest", || async {
             tokio::net::TcpStream::connect(&address).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
-        agent.ctl(&["job", "stop", "-detach", name]).await.ok();
-        let ended = |all: &[Value]| all.iter().all(|one| one["ClientStatus"] == "complete");
-        let all = agent.allocations_until(name, "the allocation is complete", ended).await;
-        let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
-        let last = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
-        let waited = last["DisplayMessage"].as_str().unwrap().contains("did not exit within its kill_timeout");
-        assert_eq!(waited, graceful, "{name}: {last}");
+        agent.ctl(&["job", "stop", "-detach", name]).await.expect_ok();
+        let is_complete =
+            |allocations: &[Value]| allocations.iter().all(|allocation| allocation["ClientStatus"] == "complete");
+        let allocations = agent.wait_for_allocations(name, "the allocation is complete", is_complete).await;
+        let events = allocations[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
+        let terminated = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
+        let waited = terminated["DisplayMessage"].as_str().unwrap().contains("did not exit within its kill_timeout");
+        assert_eq!(waited, graceful, "{name}: {terminated}");
     }
-    agent.file("bad.json", &job("bad", json!({"image_path": "/etc/passwd"}), 1_500_000_000).to_string());
-    agent.ctl(&["job", "run", "-detach", "-json", "bad.json"]).await.ok();
-    let failed = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "failed");
-    let all = agent.allocations_until("bad", "the allocation has failed", failed).await;
+    agent.write_file("bad.json", &job("bad", json!({"image_path": "/etc/passwd"}), 1_500_000_000).to_string());
+    agent.ctl(&["job", "run", "-detach", "-json", "bad.json"]).await.expect_ok();
+    let has_failed =
+        |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "failed");
+    let allocations = agent.wait_for_allocations("bad", "the allocation has failed", has_failed).await;
     assert!(
-        all[0]["TaskStates"]
+        allocations[0]["TaskStates"]
             .to_string()
             .contains("outside the task directory, the shared alloc directory and the agent's image_paths"),
-        "{all:?}"
+        "{allocations:?}"
     );
 }
 
 /// A guest with a guest agent: it prints the devices that it finds, and powers off on request. The cloud kernel has no
 /// driver for shared directories, so only their devices are visible.
-const GUEST: &str = r#"
+const GUEST_SCRIPT: &str = r#"
 insmod /modules/virtio_console.ko
 grep -q 0x0009 /sys/bus/virtio/devices/*/device && echo "there is a shared folder"
 exec 3<>"$(echo /dev/vport*p1)"
@@ -112,22 +115,22 @@ done
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
+async fn vm_gets_volumes_and_is_shut_down_by_its_guest_agent() {
     let directory = tempfile::tempdir().unwrap();
     let image_dir = directory.path().display();
-    std::fs::write(directory.path().join("guest.img"), image()).unwrap();
+    std::fs::write(directory.path().join("guest.img"), boot_image()).unwrap();
     let text = format!(
         "client {{\n  host_volume \"data\" {{\n    path = \"{image_dir}\"\n  }}\n}}\nplugin \"qemu\" {{\n  config {{\n    \
          image_paths = [\"{image_dir}\"]\n  }}\n}}\n"
     );
     let agent = Agent::start(&["-dev"], &text).await;
-    agent.node_ready().await;
-    if skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if skip_without_qemu(&agent).await {
         return;
     }
     let kernel = Kernel::find();
-    let mut initrd = Initrd::new(&kernel, GUEST);
-    initrd.module(&kernel, "virtio_console");
+    let mut initrd = Initrd::new(&kernel, GUEST_SCRIPT);
+    initrd.add_module(&kernel, "virtio_console");
     let initrd_file = directory.path().join("initrd");
     initrd.write(&initrd_file);
     let config = json!({"image_path": directory.path().join("guest.img"), "accelerator": "tcg", "guest_agent": true,
@@ -139,22 +142,25 @@ async fn a_machine_has_volumes_and_its_agent_shuts_it_down() {
         "Tasks": [{"Name": "t", "Driver": "qemu", "Config": config, "KillTimeout": 25_000_000_000_u64,
             "VolumeMounts": [{"Volume": "d", "Destination": "data"}],
             "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 2}, "Resources": {"CPU": 10, "MemoryMB": 256}}]}]}});
-    agent.file("agent.json", &job.to_string());
-    agent.ctl(&["job", "run", "-detach", "-json", "agent.json"]).await.ok();
-    let running = |all: &[Value]| all.iter().any(|one| one["ClientStatus"] == "running");
-    let id = agent.allocations_until("agent", "the task runs", running).await[0]["ID"].as_str().unwrap().to_owned();
+    agent.write_file("agent.json", &job.to_string());
+    agent.ctl(&["job", "run", "-detach", "-json", "agent.json"]).await.expect_ok();
+    let is_running =
+        |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");
+    let id =
+        agent.wait_for_allocations("agent", "the task runs", is_running).await[0]["ID"].as_str().unwrap().to_owned();
     until("the guest's agent listens", || async {
         let logs = agent.ctl(&["alloc", "logs", &id]).await;
-        let found = logs.out.contains("there is a shared folder") && logs.out.contains("the agent listens");
+        let found = logs.stdout.contains("there is a shared folder") && logs.stdout.contains("the agent listens");
         if found { Ok(()) } else { Err(logs) }
     })
     .await;
-    agent.ctl(&["job", "stop", "-detach", "agent"]).await.ok();
-    let ended = |all: &[Value]| all.iter().all(|one| one["ClientStatus"] == "complete");
-    let all = agent.allocations_until("agent", "the allocation is complete", ended).await;
-    let events = all[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
-    let last = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
-    assert_eq!(last["ExitCode"], 0, "{last}");
+    agent.ctl(&["job", "stop", "-detach", "agent"]).await.expect_ok();
+    let is_complete =
+        |allocations: &[Value]| allocations.iter().all(|allocation| allocation["ClientStatus"] == "complete");
+    let allocations = agent.wait_for_allocations("agent", "the allocation is complete", is_complete).await;
+    let events = allocations[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
+    let terminated = events.iter().find(|event| event["Type"] == "Terminated").unwrap();
+    assert_eq!(terminated["ExitCode"], 0, "{terminated}");
     let logs = agent.ctl(&["alloc", "logs", &id]).await;
-    assert!(logs.out.contains("the agent shuts down"), "{logs:?}");
+    assert!(logs.stdout.contains("the agent shuts down"), "{logs:?}");
 }

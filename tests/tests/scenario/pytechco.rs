@@ -5,15 +5,15 @@
 use std::path::Path;
 use std::process::Command;
 
-use nomadd_tests::ctl::value;
+use nomadd_tests::ctl::parse_value;
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, until};
 
 const HOST: &str = "192.0.2.10";
-const IMAGES: &str = "ghcr.io/hashicorp-education/learn-nomad-getting-started";
+const IMAGE_PREFIX: &str = "ghcr.io/hashicorp-education/learn-nomad-getting-started";
 
 /// Copies Redis with its libraries into the image, and adds one program for each job.
-const ROOT: &str = r#"for program in redis-server redis-cli; do
+const ROOTFS_SCRIPT: &str = r#"for program in redis-server redis-cli; do
   cp -L "$(command -v $program)" bin/
   ldd "$(command -v $program)" | grep -o '/[^ ]*' | xargs cp -L --parents -t .
 done
@@ -28,65 +28,67 @@ program bin/ptc-employee '$redis rpush employees "$PTC_EMPLOYEE_ID ${2:-anybody}
 fn the_pytechco_tutorial_runs_as_written() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/corpus/jobs/pytechco");
     if !directory.is_dir() {
-        return nomadd_kept::skip("the corpus of job files is missing");
+        return nomadd_testkit::skip("the corpus of job files is missing");
     }
     // Everything that this thread starts inherits its network namespace.
     let thread = std::thread::spawn(move || {
         if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
-            return nomadd_kept::skip(&format!("cannot create a network namespace: {error}"));
+            return nomadd_testkit::skip(&format!("cannot create a network namespace: {error}"));
         }
         let network = format!(
             "ip link set lo up && ip link add lan0 type veth peer name lan1 && ip address add {HOST}/24 dev lan0 && \
              ip link set lan0 up && ip link set lan1 up"
         );
         assert!(Command::new("sh").args(["-c", &network]).status().unwrap().success());
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(flow(&directory));
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run_tutorial(&directory));
     });
     assert!(thread.join().is_ok(), "the test thread panicked");
 }
 
 /// Waits until the web job's page, which shows the content of Redis, satisfies a predicate.
-async fn page_until(what: &str, is_wanted: impl Fn(&str) -> bool) -> String {
-    until(what, || async {
+async fn until_page(description: &str, predicate: impl Fn(&str) -> bool) -> String {
+    until(description, || async {
         let url = format!("http://{HOST}:5000/cgi-bin/state");
         let output = Command::new("curl").args(["-sS", "--noproxy", "*", "-m", "5", &url]).output().unwrap();
         let page = String::from_utf8_lossy(&output.stdout).into_owned();
-        if output.status.success() && is_wanted(&page) { Ok(page) } else { Err(output) }
+        if output.status.success() && predicate(&page) { Ok(page) } else { Err(output) }
     })
     .await
 }
 
 /// The planned times of the employee job's children, in order.
-async fn launches(agent: &Agent) -> Vec<u64> {
+async fn launch_times(agent: &Agent) -> Vec<u64> {
     let children = agent.get("/v1/jobs?prefix=pytechco-employee/periodic-").await;
     let time = |child: &serde_json::Value| child["ID"].as_str().unwrap().rsplit('-').next().unwrap().parse().unwrap();
     children.as_array().unwrap().iter().map(time).collect()
 }
 
-async fn flow(directory: &Path) {
+async fn run_tutorial(directory: &Path) {
     let agent = Agent::start(&["-dev"], "client {\n  network_interface = \"lan0\"\n}\n").await;
-    agent.node_ready().await;
-    if super::containers::skip(&agent).await {
-        return nomadd_kept::skip("containers cannot run here");
+    agent.wait_until_node_ready().await;
+    if super::containers::skip_without_docker(&agent).await {
+        return nomadd_testkit::skip("containers cannot run here");
     }
     let registry = Registry::start().await;
     let redis = ["--config.cmd", "redis-server", "--config.cmd=--protected-mode", "--config.cmd", "no"];
-    let redis = registry.push("redis:7", ROOT, &redis);
+    let redis = registry.push("redis:7", ROOTFS_SCRIPT, &redis);
     for name in ["ptc-web", "ptc-setup", "ptc-employee"] {
-        registry.push(&format!("{name}:1.0"), ROOT, &["--config.entrypoint", name]);
+        registry.push(&format!("{name}:1.0"), ROOTFS_SCRIPT, &["--config.entrypoint", name]);
     }
     let job = |name: &str| {
         let text = std::fs::read_to_string(directory.join(format!("pytechco-{name}.nomad.hcl"))).unwrap();
-        text.replace(IMAGES, &registry.address).replace("redis:7.0.7-alpine", &redis)
+        text.replace(IMAGE_PREFIX, &registry.address).replace("redis:7.0.7-alpine", &redis)
     };
     let run = async |text: String| {
-        agent.file("job.nomad.hcl", &text);
-        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.ok()
+        agent.write_file("job.nomad.hcl", &text);
+        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.expect_ok()
     };
 
     run(job("redis")).await;
     agent
-        .allocations_until("pytechco-redis", "Redis runs", |all| all.iter().any(|one| one["ClientStatus"] == "running"))
+        .wait_for_allocations("pytechco-redis", "Redis runs", |allocations| {
+            allocations.iter().any(|allocation| allocation["ClientStatus"] == "running")
+        })
         .await;
     until("Redis is registered", || async {
         let instances = agent.get("/v1/service/redis-svc").await;
@@ -94,36 +96,38 @@ async fn flow(directory: &Path) {
     })
     .await;
     run(job("web")).await;
-    page_until("the web job reaches Redis", |page| page.trim().is_empty()).await;
+    until_page("the web job reaches Redis", |page| page.trim().is_empty()).await;
     run(job("setup")).await;
     for budget in ["200", "500"] {
-        let dispatched =
-            agent.ctl(&["job", "dispatch", "-wait", "-meta", &format!("budget={budget}"), "pytechco-setup"]).await.ok();
-        assert!(value(&dispatched, "Dispatched Job ID").starts_with("pytechco-setup/dispatch-"));
-        page_until("the budget is set", |page| page.lines().next() == Some(budget)).await;
+        let dispatched = agent
+            .ctl(&["job", "dispatch", "-wait", "-meta", &format!("budget={budget}"), "pytechco-setup"])
+            .await
+            .expect_ok();
+        assert!(parse_value(&dispatched, "Dispatched Job ID").starts_with("pytechco-setup/dispatch-"));
+        until_page("the budget is set", |page| page.lines().next() == Some(budget)).await;
     }
 
     assert!(run(job("employee")).await.contains("Approximate next launch time: "));
-    let page = page_until("two employees are listed", |page| page.matches(" anybody").count() >= 2).await;
-    agent.ctl(&["job", "stop", "pytechco-employee"]).await.ok();
-    let slow = launches(&agent).await;
+    let page = until_page("two employees are listed", |page| page.matches(" anybody").count() >= 2).await;
+    agent.ctl(&["job", "stop", "pytechco-employee"]).await.expect_ok();
+    let slow = launch_times(&agent).await;
     assert!(slow[0] % 3 == 0 && slow.windows(2).all(|pair| pair[1] - pair[0] == 3), "{slow:?}");
     let employee = page.lines().nth(1).unwrap().split(' ').next().unwrap();
     assert!(
-        value(&agent.ctl(&["alloc", "status", employee]).await.ok(), "Job ID")
+        parse_value(&agent.ctl(&["alloc", "status", employee]).await.expect_ok(), "Job ID")
             .starts_with("pytechco-employee/periodic-")
     );
 
     run(job("employee").replace("0/3 * * * * * *", "* * * * * * *").replace("// ", "")).await;
-    page_until("three engineers are listed", |page| page.matches(" sales_engineer").count() >= 3).await;
-    agent.ctl(&["job", "stop", "pytechco-employee"]).await.ok();
-    let fast = launches(&agent).await.split_off(slow.len());
+    until_page("three engineers are listed", |page| page.matches(" sales_engineer").count() >= 3).await;
+    agent.ctl(&["job", "stop", "pytechco-employee"]).await.expect_ok();
+    let fast = launch_times(&agent).await.split_off(slow.len());
     assert!(fast.len() >= 3 && fast.windows(2).all(|pair| pair[1] - pair[0] == 1), "{fast:?}");
 
-    for id in agent.ctl(&["job", "status", "-o", "name"]).await.ok().lines() {
-        agent.ctl(&["job", "stop", "-purge", "-detach", id]).await.ok();
+    for id in agent.ctl(&["job", "status", "-o", "name"]).await.expect_ok().lines() {
+        agent.ctl(&["job", "stop", "-purge", "-detach", id]).await.expect_ok();
     }
-    assert_eq!(agent.ctl(&["job", "status"]).await.ok(), "No running jobs\n");
+    assert_eq!(agent.ctl(&["job", "status"]).await.expect_ok(), "No running jobs\n");
     until("no service is left", || async {
         let services = agent.get("/v1/services").await;
         if services.as_array().is_none_or(Vec::is_empty) { Ok(()) } else { Err(services) }

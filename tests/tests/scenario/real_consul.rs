@@ -7,11 +7,11 @@ use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use super::containers::{run, until_status};
-use super::identity::support::{IDLE, curl, durable, job, read, template, until_file};
+use super::containers::{run_job, until_status};
+use super::identity::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_file};
 
 /// Starts an empty Consul. Returns `None` if it is not installed.
-fn consul(port: u16) -> Option<Child> {
+fn start_consul(port: u16) -> Option<Child> {
     let settings = format!(
         "disable_update_check = true\nports {{ http = {port}, dns = -1, grpc = -1, serf_wan = -1, serf_lan = {}, server = {} }}",
         free_port(),
@@ -35,22 +35,23 @@ async fn until_passing(port: u16, count: usize) -> Value {
     until("the expected number of instances pass in Consul", || async {
         let (_, body) = curl(&[&format!("http://127.0.0.1:{port}/v1/health/service/web?passing")]).await;
         let found: Value = serde_json::from_str(&body).unwrap_or_default();
-        if found.as_array().is_some_and(|all| all.len() == count) { Ok(found) } else { Err(body) }
+        if found.as_array().is_some_and(|instances| instances.len() == count) { Ok(found) } else { Err(body) }
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: needs consul"]
-async fn services_and_templates_use_the_sites_consul_and_outlast_its_outage() {
+async fn services_and_templates_use_an_external_consul_and_survive_its_outage() {
     let port = free_port();
-    let Some(mut process) = consul(port) else { return nomadd_kept::skip("consul is not installed") };
+    let Some(mut process) = start_consul(port) else { return nomadd_testkit::skip("consul is not installed") };
     put(port, "kv/app/color", "red").await;
     put(port, "agent/service/register", &json!({"Name": "db", "Address": "10.1.1.1", "Port": 5432}).to_string()).await;
-    let mut agent = Agent::start(&[], &durable("", &format!("consul {{\n address = \"127.0.0.1:{port}\"\n}}"))).await;
-    agent.node_ready().await;
+    let mut agent =
+        Agent::start(&[], &durable_config("", &format!("consul {{\n address = \"127.0.0.1:{port}\"\n}}"))).await;
+    agent.wait_until_node_ready().await;
 
-    let check = |more: &str| format!("check {{\n interval = \"1s\"\n timeout = \"5s\"\n{more}\n}}\n");
+    let check = |extra: &str| format!("check {{\n interval = \"1s\"\n timeout = \"5s\"\n{extra}\n}}\n");
     let checks = [
         check("name = \"open\"\ntype = \"tcp\""),
         check("name = \"api\"\ntype = \"http\"\npath = \"/v1/agent/self\""),
@@ -65,10 +66,10 @@ async fn services_and_templates_use_the_sites_consul_and_outlast_its_outage() {
     );
     let data = r#"{{ key "app/color" }} {{ range tree "app@east" }}{{ .Key }}{{ end }} {{ keyOrDefault "no" "-" }} {{ (node).Node.Node }}
         {{- range service "db" }} {{ .Address }}:{{ .Port }}{{ end }}{{ range services }} {{ .Name }}{{ end }} {{ datacenters }}"#;
-    run(
+    run_job(
         &agent,
         "app",
-        &job("app", IDLE, &template("local/a", data, "change_mode = \"noop\"")).replacen(
+        &job("app", IDLE_SCRIPT, &template("local/a", data, "change_mode = \"noop\"")).replacen(
             "task ",
             &(service + "task "),
             1,
@@ -80,10 +81,11 @@ async fn services_and_templates_use_the_sites_consul_and_outlast_its_outage() {
         .await;
     let found = until_passing(port, 1).await;
     assert_eq!((&found[0]["Service"]["Tags"], found[0]["Checks"].as_array().unwrap().len()), (&json!(["a"]), 4));
-    let sick = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap()).join("t/local/sick");
-    std::fs::write(&sick, "").unwrap();
+    let unhealthy_marker =
+        agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap()).join("t/local/sick");
+    std::fs::write(&unhealthy_marker, "").unwrap();
     until_passing(port, 0).await;
-    std::fs::remove_file(sick).unwrap();
+    std::fs::remove_file(unhealthy_marker).unwrap();
     let registered = until_passing(port, 1).await;
 
     // A restart of the agent leaves the registration as it is.
@@ -98,8 +100,8 @@ async fn services_and_templates_use_the_sites_consul_and_outlast_its_outage() {
         agent.log().contains("cannot read from Consul").then_some(()).ok_or("not yet")
     })
     .await;
-    assert_eq!(read(&agent, &allocation, "local/a"), rendered);
-    let _process = consul(port).unwrap();
+    assert_eq!(read_task_file(&agent, &allocation, "local/a"), rendered);
+    let _process = start_consul(port).unwrap();
     until_passing(port, 1).await;
     assert_eq!(agent.allocations("app").await[0]["TaskStates"]["t"]["Restarts"], 0);
     agent.ctl_with_retry(&["job", "stop", "-detach", "app"]).await;

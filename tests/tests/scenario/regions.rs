@@ -45,7 +45,7 @@ async fn until_leader(agent: &Agent) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_for_another_region_is_answered_there() {
+async fn request_for_another_region_is_forwarded() {
     let west = start_in_region(server("w1", 1, ""), "west");
     let east = start_in_region(server("e1", 1, ""), "east");
     until_leader(&west).await;
@@ -74,8 +74,8 @@ async fn a_request_for_another_region_is_answered_there() {
     .await;
 
     // The job's region decides where it goes, whichever agent receives it.
-    let file = east.file("there.nomad.hcl", JOB);
-    east.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.ok();
+    let file = east.write_file("there.nomad.hcl", JOB);
+    east.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.expect_ok();
     let stubs = until("the job runs in the west", || async {
         let found = try_get(&east, "/v1/job/there/allocations?region=west").await?;
         if found[0]["ClientStatus"] == "running" { Ok(found) } else { Err(found.to_string()) }
@@ -86,7 +86,7 @@ async fn a_request_for_another_region_is_answered_there() {
     let id = stubs[0]["ID"].as_str().unwrap();
     until("its log is read through the east", || async {
         let log = east.ctl(&["alloc", "logs", "-region", "west", id]).await;
-        if log.out.contains("far away") { Ok(()) } else { Err(format!("{log:?}")) }
+        if log.stdout.contains("far away") { Ok(()) } else { Err(format!("{log:?}")) }
     })
     .await;
     // A client in the west also forwards requests to the east.
@@ -98,7 +98,7 @@ async fn a_request_for_another_region_is_answered_there() {
         let servers = servers["Servers"].as_array().unwrap();
         assert!(servers.len() == 1 && servers[0]["Node"] == name, "{servers:?}");
     }
-    east.ctl(&["job", "stop", "-region", "west", "-detach", "there"]).await.ok();
+    east.ctl(&["job", "stop", "-region", "west", "-detach", "there"]).await.expect_ok();
     until("the allocation in the west is complete", || async {
         let found = try_get(&west, "/v1/job/there/allocations").await?;
         if found[0]["ClientStatus"] == "complete" { Ok(()) } else { Err(found.to_string()) }

@@ -4,7 +4,7 @@ use nomadd_tests::Agent;
 use nomadd_tests::agent::free_port;
 use nomadd_tests::image::Registry;
 
-use super::containers::{docker, output, skip};
+use super::containers::{run_for_output, skip_without_docker, to_docker_job};
 use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,11 +15,11 @@ async fn an_image_comes_from_the_mirror_while_its_registry_is_down() {
         mirror.address
     );
     let agent = Agent::start(&["-dev"], &plugin).await;
-    agent.node_ready().await;
-    if skip(&agent).await {
+    agent.wait_until_node_ready().await;
+    if skip_without_docker(&agent).await {
         return;
     }
     mirror.push("cache/app:1", "echo mirrored > etc/motd", &[]);
-    let job = docker(&jobs::batch("mirrored", 1, "cat /etc/motd"), &format!("{down}/app:1"), "");
-    assert_eq!(output(&agent, "mirrored", &job).await.trim(), "mirrored");
+    let job = to_docker_job(&jobs::batch("mirrored", 1, "cat /etc/motd"), &format!("{down}/app:1"), "");
+    assert_eq!(run_for_output(&agent, "mirrored", &job).await.trim(), "mirrored");
 }

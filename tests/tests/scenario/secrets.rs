@@ -9,14 +9,14 @@ use nomadd_tests::{Agent, process};
 use super::jobs;
 
 /// The prefix of the private part of every unencrypted Ed25519 key (PKCS #8: the algorithm, then two octet strings).
-const CLEAR_KEY: [u8; 9] = [0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+const PLAINTEXT_KEY_PREFIX: [u8; 9] = [0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 /// The length of the keystore file's header.
-const KEYSTORE_HEAD: usize = 8;
+const KEYSTORE_HEADER_LEN: usize = 8;
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn list_files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(directory).unwrap().flatten().map(|entry| entry.path()) {
-        if path.is_dir() && !path.is_symlink() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() && !path.is_symlink() { found.extend(list_files(&path)) } else { found.push(path) }
     }
     found
 }
@@ -24,32 +24,35 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn private_keys_are_in_no_log_and_no_snapshot() {
     let mut agent = Agent::durable().await;
-    agent.file("job.nomad.hcl", &jobs::batch("job", 1, "exit 0"));
-    agent.ctl(&["job", "run", "--wait", "job.nomad.hcl"]).await.ok();
-    agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.ok();
-    let public = agent.get("/.well-known/jwks.json").await["keys"][0]["x"].as_str().unwrap().to_owned();
-    let public = URL_SAFE_NO_PAD.decode(public).unwrap();
+    agent.write_file("job.nomad.hcl", &jobs::batch("job", 1, "exit 0"));
+    agent.ctl(&["job", "run", "--wait", "job.nomad.hcl"]).await.expect_ok();
+    agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
+    let public_key = agent.get("/.well-known/jwks.json").await["keys"][0]["x"].as_str().unwrap().to_owned();
+    let public_key = URL_SAFE_NO_PAD.decode(public_key).unwrap();
     agent.kill();
 
-    let all = files(agent.path());
-    let (keystores, others): (Vec<_>, Vec<_>) = all.iter().partition(|path| path.ends_with("keystore"));
+    let paths = list_files(agent.path());
+    let (keystores, other_files): (Vec<_>, Vec<_>) = paths.iter().partition(|path| path.ends_with("keystore"));
     let [keystore] = keystores.as_slice() else { panic!("one keystore, not {keystores:?}") };
     use std::os::unix::fs::MetadataExt as _;
     assert_eq!(std::fs::metadata(keystore).unwrap().mode() & 0o777, 0o600);
-    let root_key = std::fs::read(keystore).unwrap()[KEYSTORE_HEAD..].to_vec();
+    let root_key = std::fs::read(keystore).unwrap()[KEYSTORE_HEADER_LEN..].to_vec();
     assert_eq!(root_key.len(), 32);
 
-    assert!(others.iter().any(|path| process::contains(path, &public)), "the search finds the public key in the log");
+    assert!(
+        other_files.iter().any(|path| process::file_contains(path, &public_key)),
+        "the search finds the public key in the log"
+    );
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into_bytes();
     let secrets = [
         root_key.clone(),
         hex(&root_key),
         base64::engine::general_purpose::STANDARD.encode(&root_key).into_bytes(),
-        CLEAR_KEY.to_vec(),
+        PLAINTEXT_KEY_PREFIX.to_vec(),
     ];
-    for path in others {
+    for path in other_files {
         for secret in &secrets {
-            assert!(!process::contains(path, secret), "{} holds a private key", path.display());
+            assert!(!process::file_contains(path, secret), "{} holds a private key", path.display());
         }
     }
 }

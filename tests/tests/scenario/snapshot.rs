@@ -8,61 +8,61 @@ use nomadd_tests::{Agent, until};
 use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_snapshot_brings_back_what_was_there() {
+async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
     let agent = Agent::durable().await;
-    agent.file("kept.nomad.hcl", &jobs::service("kept", 1, "", "exec sleep 1000"));
-    agent.ctl(&["job", "run", "kept.nomad.hcl"]).await.ok();
-    let saved = agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.ok();
+    agent.write_file("kept.nomad.hcl", &jobs::service("kept", 1, "", "exec sleep 1000"));
+    agent.ctl(&["job", "run", "kept.nomad.hcl"]).await.expect_ok();
+    let saved = agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
     assert!(saved.contains("state.snap"), "{saved}");
-    agent.ctl(&["job", "stop", "-purge", "kept"]).await.ok();
-    agent.file("new.nomad.hcl", &jobs::batch("new", 1, "exit 0"));
-    agent.ctl(&["job", "run", "-detach", "new.nomad.hcl"]).await.ok();
+    agent.ctl(&["job", "stop", "-purge", "kept"]).await.expect_ok();
+    agent.write_file("new.nomad.hcl", &jobs::batch("new", 1, "exit 0"));
+    agent.ctl(&["job", "run", "-detach", "new.nomad.hcl"]).await.expect_ok();
 
     let api = agent.api();
-    let mut waiting = Vec::new();
+    let mut blocking_queries = Vec::new();
     for path in ["/v1/namespaces", "/v1/namespace/default"] {
-        let seen = api.bytes(Request::get(path)).await.unwrap().meta.index;
-        let (api, blocking_query) = (api.clone(), Request::get(path).query("index", seen).query("wait", "5m"));
-        waiting.push(tokio::spawn(async move { api.bytes(blocking_query).await.unwrap().meta.index > seen }));
+        let index = api.bytes(Request::get(path)).await.unwrap().meta.index;
+        let (api, blocking_query) = (api.clone(), Request::get(path).query("index", index).query("wait", "5m"));
+        blocking_queries.push(tokio::spawn(async move { api.bytes(blocking_query).await.unwrap().meta.index > index }));
     }
-    agent.ctl(&["operator", "snapshot", "restore", "state.snap"]).await.ok();
-    for query in waiting {
+    agent.ctl(&["operator", "snapshot", "restore", "state.snap"]).await.expect_ok();
+    for query in blocking_queries {
         let query = tokio::time::timeout(Duration::from_secs(60), query).await;
         assert!(query.unwrap().unwrap(), "a restore wakes blocking queries, even on objects that it did not change");
     }
     until("the old state is restored", || async {
-        let listed = agent.ctl(&["job", "status"]).await.ok();
+        let listed = agent.ctl(&["job", "status"]).await.expect_ok();
         if listed.contains("kept") && !listed.contains("new") { Ok(()) } else { Err(listed) }
     })
     .await;
     // The restored state is live, and the node is still part of it.
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     until("the allocation that stopped after the snapshot is replaced", || async {
-        let all = agent.allocations("kept").await;
-        let mut running = all.iter().filter(|one| one["ClientStatus"] == "running");
-        if running.any(|one| one["PreviousAllocation"].is_string()) { Ok(()) } else { Err(all) }
+        let allocations = agent.allocations("kept").await;
+        let mut running = allocations.iter().filter(|allocation| allocation["ClientStatus"] == "running");
+        if running.any(|allocation| allocation["PreviousAllocation"].is_string()) { Ok(()) } else { Err(allocations) }
     })
     .await;
-    agent.file("after.nomad.hcl", &jobs::batch("after", 1, "exit 0"));
-    agent.ctl(&["job", "run", "--wait", "after.nomad.hcl"]).await.ok();
+    agent.write_file("after.nomad.hcl", &jobs::batch("after", 1, "exit 0"));
+    agent.ctl(&["job", "run", "--wait", "after.nomad.hcl"]).await.expect_ok();
 
     let mut bytes = std::fs::read(agent.path().join("state.snap")).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0xff;
     std::fs::write(agent.path().join("broken.snap"), bytes).unwrap();
     let refused = agent.ctl(&["operator", "snapshot", "restore", "broken.snap"]).await.code(1);
-    assert!(!refused.err.is_empty(), "{refused:?}");
-    let listed = agent.ctl(&["job", "status"]).await.ok();
+    assert!(!refused.stderr.is_empty(), "{refused:?}");
+    let listed = agent.ctl(&["job", "status"]).await.expect_ok();
     assert!(listed.contains("kept") && listed.contains("after"), "nothing has changed: {listed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_after_a_kill() {
+async fn acknowledged_writes_survive_a_kill() {
     let mut agent = Agent::durable().await;
     for number in 0..20 {
         let name = format!("job-{number}");
-        agent.file("job.nomad.hcl", &jobs::batch(&name, 0, "exit 0"));
-        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.ok();
+        agent.write_file("job.nomad.hcl", &jobs::batch(&name, 0, "exit 0"));
+        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.expect_ok();
     }
     agent.kill();
     agent.restart().await;

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::containers::{events, run, until_status};
-use super::identity::support::{IDLE, job, template, until_event, until_file};
+use super::containers::{run_job, task_events, until_status};
+use super::identity::support::{IDLE_SCRIPT, job, template, until_event, until_file};
 
 /// Serves `/hello`, and any other path at ten bytes a second. Returns its address and the number of its requests.
 async fn web_server() -> (String, Arc<AtomicUsize>) {
@@ -41,9 +41,9 @@ fn parameterized(name: &str, script: &str, blocks: &str) -> String {
 }
 
 /// Dispatches a job with the payload "data", and returns the allocation once it has a status.
-async fn dispatch(agent: &Agent, name: &str, who: &str, status: &str) -> Value {
-    let request =
-        Request::post(format!("/v1/job/{name}/dispatch")).json(&json!({"Payload": "ZGF0YQ==", "Meta": {"who": who}}));
+async fn dispatch(agent: &Agent, name: &str, meta_value: &str, status: &str) -> Value {
+    let request = Request::post(format!("/v1/job/{name}/dispatch"))
+        .json(&json!({"Payload": "ZGF0YQ==", "Meta": {"who": meta_value}}));
     let response: Value = agent.api().call(request.unwrap()).await.unwrap().value;
     until_status(agent, response["DispatchedJobID"].as_str().unwrap(), status).await
 }
@@ -55,11 +55,11 @@ async fn the_payload_and_artifacts_are_written_once_also_across_an_agent_restart
         "dispatch_payload {{\n file = \"in/put\"\n}}\nartifact {{\n source = \"{address}/${{NOMAD_META_who}}\"\n destination = \"${{NOMAD_TASK_DIR}}/files\"\n}}"
     );
     let script = format!(
-        "echo $NOMAD_JOB_PARENT_ID $(cat local/in/put local/files/hello) >> local/starts; echo edited > local/in/put; {IDLE}"
+        "echo $NOMAD_JOB_PARENT_ID $(cat local/in/put local/files/hello) >> local/starts; echo edited > local/in/put; {IDLE_SCRIPT}"
     );
-    run(&agent, "work", &parameterized("work", &script, &blocks)).await;
+    run_job(&agent, "work", &parameterized("work", &script, &blocks)).await;
     let allocation = dispatch(&agent, "work", "hello", "running").await;
-    assert!(events(&allocation).contains("Client is downloading artifacts"));
+    assert!(task_events(&allocation).contains("Client is downloading artifacts"));
     until_file(&agent, &allocation, "local/in/put", |text| text == "edited\n").await;
 
     agent.kill();
@@ -70,11 +70,12 @@ async fn the_payload_and_artifacts_are_written_once_also_across_an_agent_restart
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_download_without_end_reports_its_progress_and_ends_with_the_job() {
+async fn endless_download_reports_progress_and_is_cancelled_by_job_stop() {
     let (agent, (address, _)) = (Agent::durable().await, web_server().await);
-    run(&agent, "app", &job("app", IDLE, &format!("artifact {{\n source = \"{address}/endless\"\n}}"))).await;
+    run_job(&agent, "app", &job("app", IDLE_SCRIPT, &format!("artifact {{\n source = \"{address}/endless\"\n}}")))
+        .await;
     let allocation = until_event(&agent, "app", &format!("Downloading {address}/endless: ")).await;
-    agent.ctl(&["job", "stop", "-detach", "app"]).await.ok();
+    agent.ctl(&["job", "stop", "-detach", "app"]).await.expect_ok();
     until_status(&agent, "app", "complete").await;
     let directory = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap());
     until("the partial download is removed", || async {
@@ -89,7 +90,8 @@ async fn a_download_without_end_reports_its_progress_and_ends_with_the_job() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newline_in_meta_reaches_no_path_env_file_or_resolver_file() {
     let agent = Agent::dev().await;
-    let with_template = |name, destination, data, more| parameterized(name, "true", &template(destination, data, more));
+    let with_template =
+        |name, destination, data, extra| parameterized(name, "true", &template(destination, data, extra));
     let network = "network {\n dns {\n searches = [\"${NOMAD_META_who}\"]\n }\n}\n task ";
     for (name, text, expected) in [
         ("path", with_template("path", "local/${NOMAD_META_who}", "x", ""), "destination path has a newline"),
@@ -100,23 +102,25 @@ async fn a_newline_in_meta_reaches_no_path_env_file_or_resolver_file() {
         ),
         ("dns", parameterized("dns", "true", "").replacen("task ", network, 1), "dns in the network block"),
     ] {
-        run(&agent, name, &text).await;
-        let events = events(&dispatch(&agent, name, "a\nB=c", "failed").await);
+        run_job(&agent, name, &text).await;
+        let events = task_events(&dispatch(&agent, name, "a\nB=c", "failed").await);
         assert!(events.contains(expected), "{events}");
         dispatch(&agent, name, "plain", "complete").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_all_tasks_takes_the_groups_services_away_until_they_have_ended() {
+async fn restarting_all_tasks_deregisters_group_services_until_they_exit() {
     let agent = Agent::durable().await;
     let script = "trap 'until test -e local/go; do sleep 0.05; done; exit' INT; echo >> local/starts; while :; do sleep 0.05; done";
     let service = "service {\n name = \"web\"\n provider = \"nomad\"\n }\n task ";
-    run(&agent, "app", &job("app", script, "").replacen("task ", service, 1).replace("\"1s\"", "\"30s\"")).await;
+    run_job(&agent, "app", &job("app", script, "").replacen("task ", service, 1).replace("\"1s\"", "\"30s\"")).await;
     let allocation = until_status(&agent, "app", "running").await;
     let until_instances = async |count: usize| {
         let instances = || async {
-            Some(agent.get("/v1/service/web").await).filter(|all| all.as_array().unwrap().len() == count).ok_or(count)
+            Some(agent.get("/v1/service/web").await)
+                .filter(|registrations| registrations.as_array().unwrap().len() == count)
+                .ok_or(count)
         };
         until("the service has the expected number of instances", instances).await
     };

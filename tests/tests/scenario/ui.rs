@@ -11,7 +11,7 @@ const CLIENT: &str = "client {\n  cpu_total_compute = 4000\n  memory_total_mb = 
 
 async fn dev_agent() -> Agent {
     let agent = Agent::start(&["-dev"], CLIENT).await;
-    agent.node_ready().await;
+    agent.wait_until_node_ready().await;
     agent
 }
 
@@ -43,7 +43,7 @@ async fn every_view_is_accessible_and_fits_a_phone() {
 
 #[tokio::test]
 #[ignore = "slow: a browser with a cut connection"]
-async fn markup_stays_text_and_faults_are_shown_as_what_they_are() {
+async fn markup_is_escaped_and_failures_are_displayed_accurately() {
     run_script("faults", &dev_agent().await).await;
 }
 
@@ -57,7 +57,7 @@ async fn a_missing_leader_and_the_agents_label_are_shown() {
 
 #[tokio::test]
 #[ignore = "slow: four sign-ins in a browser"]
-async fn people_sign_in_and_are_offered_what_their_token_allows() {
+async fn users_sign_in_and_are_offered_what_their_token_allows() {
     let agent = Agent::start(&["-dev"], &format!("{CLIENT}acl {{\n  enabled = true\n}}\n")).await;
     run_script("access", &agent).await;
 }

@@ -8,20 +8,23 @@ use nomadd_tests::{Agent, until};
 use serde_json::{Value, json};
 
 use self::server::Vault;
-use super::containers::{events, run, until_status};
-use super::identity::support::{IDLE, durable, job, read, template, until_event, until_file};
+use super::containers::{run_job, task_events, until_status};
+use super::identity::support::{IDLE_SCRIPT, durable_config, job, read_task_file, template, until_event, until_file};
 
 const NOOP: &str = "change_mode = \"noop\"";
 
 async fn start(flags: &[&str], token_ttl: &str) -> Option<(Vault, Agent)> {
     let Some(vault) = Vault::start(flags).await else {
-        nomadd_kept::skip("vault is not installed");
+        nomadd_testkit::skip("vault is not installed");
         return None;
     };
-    let agent =
-        Agent::start(&[], &durable("template {\n vault_default_lease_duration = \"1s\"\n}", &vault.block())).await;
-    agent.node_ready().await;
-    vault.trust(&agent, token_ttl).await;
+    let agent = Agent::start(
+        &[],
+        &durable_config("template {\n vault_default_lease_duration = \"1s\"\n}", &vault.agent_config()),
+    )
+    .await;
+    agent.wait_until_node_ready().await;
+    vault.trust_agent(&agent, token_ttl).await;
     Some((vault, agent))
 }
 
@@ -56,18 +59,24 @@ async fn a_task_keeps_its_token_and_certificate_until_the_token_is_revoked() {
         template("secrets/a.pem", &format!("{{{{ with pkiCert {issue} }}}}{{{{ .Cert }}}}{{{{ end }}}}"), ""),
         template("secrets/b.pem", &format!("{{{{ with secret {issue} }}}}{{{{ .Data.certificate }}}}{{{{ end }}}}"), ""),
     ];
-    run(&agent, "app", &job("app", &format!("echo $PASSWORD $VAULT_TOKEN >> local/starts; {IDLE}"), &blocks.concat()))
-        .await;
+    run_job(
+        &agent,
+        "app",
+        &job("app", &format!("echo $PASSWORD $VAULT_TOKEN >> local/starts; {IDLE_SCRIPT}"), &blocks.concat()),
+    )
+    .await;
     let allocation = until_status(&agent, "app", "running").await;
-    let (token, certificate) =
-        (read(&agent, &allocation, "secrets/vault_token"), read(&agent, &allocation, "secrets/a.pem"));
+    let (token, certificate) = (
+        read_task_file(&agent, &allocation, "secrets/vault_token"),
+        read_task_file(&agent, &allocation, "secrets/a.pem"),
+    );
     let first_start = format!("hunter2 {token}\n");
     until_file(&agent, &allocation, "local/starts", |text| text == first_start).await;
-    assert_eq!(read(&agent, &allocation, "secrets/go"), "hunter2 25000000 [app]");
-    assert_eq!(read(&agent, &allocation, "secrets/tera"), "hunter2");
+    assert_eq!(read_task_file(&agent, &allocation, "secrets/go"), "hunter2 25000000 [app]");
+    assert_eq!(read_task_file(&agent, &allocation, "secrets/tera"), "hunter2");
     assert!(
         certificate.starts_with("-----BEGIN CERTIFICATE")
-            && certificate.trim() == read(&agent, &allocation, "secrets/b.pem")
+            && certificate.trim() == read_task_file(&agent, &allocation, "secrets/b.pem")
     );
 
     agent.kill();
@@ -75,38 +84,41 @@ async fn a_task_keeps_its_token_and_certificate_until_the_token_is_revoked() {
     put_password(&vault, "hunter3").await;
     until_file(&agent, &allocation, "secrets/go", |text| text.starts_with("hunter3")).await;
     until_renewed(&vault, ("auth/token/lookup", json!({"token": token})), "last_renewal_time", &Value::Null).await;
-    assert_eq!(read(&agent, &allocation, "secrets/a.pem"), certificate);
-    assert_eq!(read(&agent, &allocation, "local/starts"), first_start);
+    assert_eq!(read_task_file(&agent, &allocation, "secrets/a.pem"), certificate);
+    assert_eq!(read_task_file(&agent, &allocation, "local/starts"), first_start);
 
     vault.put("auth/token/revoke", json!({"token": token})).await;
     let restarted = until_event(&agent, "app", "Vault: new Vault token acquired").await;
-    let new = read(&agent, &allocation, "secrets/vault_token");
-    assert_ne!(new, token);
-    until_file(&agent, &allocation, "local/starts", |text| text == format!("{first_start}hunter2 {new}\n")).await;
-    let public = agent.log() + &events(&restarted);
-    assert!(!public.contains("hunter") && !public.contains(&token) && !public.contains(&new), "{public}");
+    let new_token = read_task_file(&agent, &allocation, "secrets/vault_token");
+    assert_ne!(new_token, token);
+    until_file(&agent, &allocation, "local/starts", |text| text == format!("{first_start}hunter2 {new_token}\n")).await;
+    let log_and_events = agent.log() + &task_events(&restarted);
+    assert!(
+        !log_and_events.contains("hunter") && !log_and_events.contains(&token) && !log_and_events.contains(&new_token),
+        "{log_and_events}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: needs vault"]
-async fn a_sealed_or_lost_vault_is_waited_out_and_a_refused_login_fails_the_task() {
+async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
     let Some((vault, agent)) = start(&[], "1h").await else { return };
     let blocks = template("secrets/a", r#"{{ (secret "secret/app").Data.data.password }}"#, NOOP);
-    let app = |name: &str, role: &str| job(name, IDLE, &format!("vault {{\n role = {role:?}\n}}\n{blocks}"));
-    run(&agent, "stranger", &app("stranger", "nope")).await;
-    let refused = events(&until_status(&agent, "stranger", "failed").await);
+    let app = |name: &str, role: &str| job(name, IDLE_SCRIPT, &format!("vault {{\n role = {role:?}\n}}\n{blocks}"));
+    run_job(&agent, "stranger", &app("stranger", "nope")).await;
+    let refused = task_events(&until_status(&agent, "stranger", "failed").await);
     assert!(
         refused.contains("Vault: failed to derive vault token: Vault answered 400") && refused.contains("nope"),
         "{refused}"
     );
 
-    run(&agent, "early", &app("early", "tasks")).await;
+    run_job(&agent, "early", &app("early", "tasks")).await;
     until_event(&agent, "early", "no secret exists at secret/app").await;
     put_password(&vault, "one").await;
     let early = until_status(&agent, "early", "running").await;
 
     vault.put("sys/seal", json!({})).await;
-    run(&agent, "late", &app("late", "tasks")).await;
+    run_job(&agent, "late", &app("late", "tasks")).await;
     assert_eq!(until_event(&agent, "late", "Vault is sealed").await["ClientStatus"], "pending");
     assert_eq!(until_event(&agent, "early", "Vault is sealed").await["ClientStatus"], "running");
     let log = std::fs::read_to_string(vault.directory.path().join("log")).unwrap();
@@ -117,9 +129,12 @@ async fn a_sealed_or_lost_vault_is_waited_out_and_a_refused_login_fails_the_task
     until_file(&agent, &early, "secrets/a", |text| text == "two").await;
 
     drop(vault);
-    let alone = until_event(&agent, "early", "cannot reach").await;
-    assert_eq!((&alone["ClientStatus"], &alone["TaskStates"]["t"]["Restarts"]), (&json!("running"), &json!(0)));
-    assert_eq!(read(&agent, &early, "secrets/a"), "two");
+    let without_vault = until_event(&agent, "early", "cannot reach").await;
+    assert_eq!(
+        (&without_vault["ClientStatus"], &without_vault["TaskStates"]["t"]["Restarts"]),
+        (&json!("running"), &json!(0))
+    );
+    assert_eq!(read_task_file(&agent, &early, "secrets/a"), "two");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,16 +143,16 @@ async fn a_lease_is_renewed_across_an_agent_restart_and_replaced_when_it_is_revo
     let Some((vault, mut agent)) = start(&["-dev-leased-kv", "-dev-kv-v1"], "1h").await else { return };
     vault.put("secret/db", json!({"password": "one", "ttl": "12s"})).await;
     let blocks = "vault {}\n".to_owned() + &template("secrets/lease", r#"{{ (secret "secret/db").LeaseID }}"#, NOOP);
-    run(&agent, "app", &job("app", IDLE, &blocks)).await;
+    run_job(&agent, "app", &job("app", IDLE_SCRIPT, &blocks)).await;
     let allocation = until_status(&agent, "app", "running").await;
-    let lease = read(&agent, &allocation, "secrets/lease");
+    let lease = read_task_file(&agent, &allocation, "secrets/lease");
     let lookup = || ("sys/leases/lookup", json!({"lease_id": lease}));
     let renewed = until_renewed(&vault, lookup(), "last_renewal", &Value::Null).await;
 
     agent.kill();
     agent.restart().await;
     until_renewed(&vault, lookup(), "last_renewal", &renewed).await;
-    assert_eq!(read(&agent, &allocation, "secrets/lease"), lease);
+    assert_eq!(read_task_file(&agent, &allocation, "secrets/lease"), lease);
     vault.put("sys/leases/revoke", json!({"lease_id": lease})).await;
     until_file(&agent, &allocation, "secrets/lease", |text| text.starts_with("secret/db/") && text != lease).await;
 }

@@ -18,86 +18,86 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One server's gossip view of the others.
 #[derive(Default)]
-struct Gossip(BTreeMap<ServerId, (nomadd_raft::Server, GossipStatus)>);
+struct GossipView(BTreeMap<ServerId, (nomadd_raft::Server, GossipStatus)>);
 
-impl Gossip {
+impl GossipView {
     /// Updates the view with a delay, and occasionally marks a live server as dead.
-    fn listen(&mut self, net: &Net, local: &Server) {
+    fn refresh(&mut self, net: &Net, local: &Server) {
         let (id, address) = (local.raft().id(), &local.config().rpc_address);
         let pool: BTreeMap<_, _> = net.pool.lock().unwrap().values().cloned().collect();
         // A server that came back with a new ID replaces its old entry.
         self.0.retain(|id, _| pool.contains_key(id));
-        for (other, server) in pool {
-            let is_reachable = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
-            let before = self.0.get(&other).map(|(_, gossip_status)| *gossip_status);
-            let gossip_status = match before {
-                Some(before) if other != id && net.random.chance(500) => before,
+        for (peer_id, server) in pool {
+            let is_reachable = peer_id == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
+            let previous = self.0.get(&peer_id).map(|(_, gossip_status)| *gossip_status);
+            let gossip_status = match previous {
+                Some(previous) if peer_id != id && net.random.chance(500) => previous,
                 _ if is_reachable => GossipStatus::Alive,
                 _ => GossipStatus::Failed,
             };
-            self.0.insert(other, (server, gossip_status));
+            self.0.insert(peer_id, (server, gossip_status));
         }
     }
 
     /// The status of each server, as the leader sees it.
     fn server_statuses(&self, raft: &Raft) -> BTreeMap<ServerId, ServerStatus> {
         let to_status = |peer: PeerHealth| {
-            let PeerHealth { id, server, voter, leader, last_contact, matched: _, lag } = peer;
+            let PeerHealth { id, server, voter, leader, last_contact, match_index: _, lag } = peer;
             let raft_member = RaftMember { server: server.clone(), voter, leader, last_contact, lag };
             (id, ServerStatus { server, gossip_status: None, raft_member: Some(raft_member) })
         };
-        let mut known: BTreeMap<_, _> = raft.health().into_iter().map(to_status).collect();
+        let mut statuses: BTreeMap<_, _> = raft.peer_health().into_iter().map(to_status).collect();
         for (id, (server, gossip_status)) in &self.0 {
-            let raft_member = known.remove(id).and_then(|known| known.raft_member);
-            known
+            let raft_member = statuses.remove(id).and_then(|statuses| statuses.raft_member);
+            statuses
                 .insert(*id, ServerStatus { server: server.clone(), gossip_status: Some(*gossip_status), raft_member });
         }
-        known
+        statuses
     }
 }
 
 /// Runs autopilot on one server until the server stops.
-pub async fn autopilot(server: Server, net: Arc<Net>) {
-    let (mut gossip, mut history) = (Gossip::default(), HealthHistory::default());
+pub async fn run_autopilot(server: Server, net: Arc<Net>) {
+    let (mut gossip, mut history) = (GossipView::default(), HealthHistory::default());
     loop {
         tokio::time::sleep(net.random.millis(100, 500)).await;
-        gossip.listen(&net, &server);
-        if !server.leads() {
+        gossip.refresh(&net, &server);
+        if !server.is_leader() {
             history = HealthHistory::default();
             continue;
         }
-        let (known, now) = (gossip.server_statuses(server.raft()), server.runtime().clock.monotonic_now());
-        let actions = decide(&known, &server.autopilot(), &mut history, now);
+        let (statuses, now) = (gossip.server_statuses(server.raft()), server.runtime().clock.monotonic_now());
+        let actions = decide(&statuses, &server.autopilot_settings(), &mut history, now);
         for action in actions {
             let description = format!("{action:?}");
-            let result = tokio::time::timeout(TIMEOUT, perform(server.raft(), action)).await;
-            let result = result.map(|done| done.map_err(|error| error.to_string()));
+            let result = tokio::time::timeout(TIMEOUT, apply_action(server.raft(), action)).await;
+            let result = result.map(|outcome| outcome.map_err(|error| error.to_string()));
             net.trace.log(format!("autopilot of {}: {description}: {result:?}", server.config().name));
         }
     }
 }
 
-async fn perform(raft: &Raft, action: Action) -> Result<(), MembershipError> {
+async fn apply_action(raft: &Raft, action: Action) -> Result<(), MembershipError> {
     match action {
         Action::Add(id, server) => raft.add_learner(id, server).await,
-        Action::Move(id, server) => raft.update_address(id, server).await,
+        Action::UpdateAddress(id, server) => raft.update_address(id, server).await,
         Action::Promote(id) => raft.promote(&[id]).await,
-        Action::Remove(id, _) => raft.remove(id).await,
+        Action::Remove(id, _) => raft.remove_server(id).await,
     }
 }
 
 /// Removes a server as an operator would, until a timeout. If it is the leader, leadership is transferred instead.
-pub async fn remove(workload: &Workload, id: ServerId, timeout: Duration) {
+pub async fn remove_server(workload: &Workload, id: ServerId, timeout: Duration) {
     let Some((index, leader)) = workload.leader() else { return };
-    let removed = async move {
+    let removal = async move {
         if leader.raft.id() == id {
-            return leader.raft.transfer(None).await.map_err(|error| error.to_string());
+            return leader.raft.transfer_leadership(None).await.map_err(|error| error.to_string());
         }
         let id = id.to_string();
-        let removed = operator::remove_peer(&leader.server, &Caller::anonymous(), PeerRef::Id(&id)).await;
-        removed.map_err(|error| error.to_string())
+        let removal = operator::remove_peer(&leader.server, &Caller::anonymous(), PeerRef::Id(&id)).await;
+        removal.map_err(|error| error.to_string())
     };
-    let result = tokio::time::timeout(timeout, removed).await;
+    let result = tokio::time::timeout(timeout, removal).await;
     workload.trace.log(format!("the operator asked s{index} to remove {id}: {result:?}"));
 }
 
@@ -107,10 +107,10 @@ pub async fn remove_replaced(workload: Arc<Workload>, net: Arc<Net>) {
         tokio::time::sleep(net.random.millis(300, 2000)).await;
         let members = workload.leader().map(|(_, leader)| leader.raft.configuration().members).unwrap_or_default();
         let pool = net.pool.lock().unwrap().clone();
-        let is_lost =
+        let is_replaced =
             |member: &nomadd_raft::Member| pool.get(&member.server.name).is_some_and(|(id, _)| *id != member.id);
-        if let Some(lost) = members.into_iter().find(is_lost) {
-            remove(&workload, lost.id, TIMEOUT).await;
+        if let Some(replaced) = members.into_iter().find(is_replaced) {
+            remove_server(&workload, replaced.id, TIMEOUT).await;
         }
     }
 }

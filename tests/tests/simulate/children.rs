@@ -18,11 +18,11 @@ use super::mutant::Mutant;
 use super::random::Random;
 use super::workload::{REQUEST_TIMEOUT, Workload};
 
-const PERIODIC: &str = "tick";
-const PIPELINE: &str = "pipeline";
-const TOKENS: u64 = 8;
+const PERIODIC_JOB: &str = "tick";
+const PIPELINE_JOB: &str = "pipeline";
+const TOKEN_COUNT: u64 = 8;
 
-fn step(name: &str, depends_on: &Value) -> Value {
+fn task_group(name: &str, depends_on: &Value) -> Value {
     json!({
         "Name": name, "Count": 1, "DependsOn": depends_on, "ReschedulePolicy": { "Attempts": 0, "Unlimited": false },
         "Tasks": [{ "Name": "t", "Driver": "mock_driver", "Resources": { "CPU": 10, "MemoryMB": 10 } }],
@@ -37,25 +37,26 @@ pub fn start(workload: &Arc<Workload>, random: Random) -> [JoinHandle<()>; 2] {
 /// Purges a finished launch and proposes its time once more, as a deposed leader may.
 async fn relaunch(workload: Arc<Workload>, random: Random) {
     let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": random.chance(500) });
-    let job = json!({ "ID": PERIODIC, "Type": "batch", "Periodic": periodic, "TaskGroups": [step("g", &Value::Null)] });
-    while !workload.stopped() {
+    let job = json!({ "ID": PERIODIC_JOB, "Type": "batch", "Periodic": periodic, "TaskGroups": [task_group("g", &Value::Null)] });
+    while !workload.is_stopped() {
         tokio::time::sleep(random.millis(100, 700)).await;
         let Some(state) = workload.state() else { continue };
-        if state.job("default", PERIODIC).is_none() {
+        if state.job("default", PERIODIC_JOB).is_none() {
             workload.register(job.clone()).await;
             continue;
         }
-        let Some(child) = state.children("default", PERIODIC).find(|child| child.status == JobStatus::Dead).cloned()
+        let Some(child) =
+            state.children("default", PERIODIC_JOB).find(|child| child.status == JobStatus::Dead).cloned()
         else {
             continue;
         };
         let seconds: i64 = child.id.rsplit('-').next().unwrap().parse().unwrap();
-        stop(&workload, &child.id, StopOptions { purge: true, ..StopOptions::default() }).await;
+        stop_job(&workload, &child.id, StopOptions { purge: true, ..StopOptions::default() }).await;
         let mut id = [0xcc; 16];
         id[8..].copy_from_slice(&random.seed().to_be_bytes());
         let launch = Command::PeriodicLaunch(PeriodicLaunch {
             namespace: "default".into(),
-            parent: PERIODIC.into(),
+            parent: PERIODIC_JOB.into(),
             time: Time(seconds * 1_000_000_000),
             forced: workload.mutant == Some(Mutant::NoLaunchCheck),
             evaluation_id: EvaluationId::from_random(id),
@@ -63,36 +64,39 @@ async fn relaunch(workload: Arc<Workload>, random: Random) {
         let Some((_, leader)) = workload.leader() else { continue };
         if let Ok(Ok(_)) = tokio::time::timeout(REQUEST_TIMEOUT, async move { leader.raft.propose(launch).await }).await
         {
-            workload.count("repeated launches");
+            workload.increment("repeated launches");
         }
     }
 }
 
 async fn dispatch(workload: Arc<Workload>, random: Random) {
-    let steps = [step("first", &Value::Null), step("second", &json!([{ "Name": "first", "Condition": "complete" }]))];
-    let job = json!({ "ID": PIPELINE, "Type": "batch", "ParameterizedJob": {}, "TaskGroups": steps });
-    while !workload.stopped() {
+    let steps = [
+        task_group("first", &Value::Null),
+        task_group("second", &json!([{ "Name": "first", "Condition": "complete" }])),
+    ];
+    let job = json!({ "ID": PIPELINE_JOB, "Type": "batch", "ParameterizedJob": {}, "TaskGroups": steps });
+    while !workload.is_stopped() {
         tokio::time::sleep(random.millis(100, 700)).await;
-        if workload.state().is_none_or(|state| state.job("default", PIPELINE).is_none()) {
+        if workload.state().is_none_or(|state| state.job("default", PIPELINE_JOB).is_none()) {
             workload.register(job.clone()).await;
             continue;
         }
-        let token = format!("token-{}", random.below(TOKENS));
-        let sent = if workload.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
-        let request = JobDispatchRequest { job_id: PIPELINE.to_owned(), ..JobDispatchRequest::default() };
-        let call = async |server| jobs::dispatch(&server, &Caller::anonymous(), "default", request, sent).await;
+        let token = format!("token-{}", random.below(TOKEN_COUNT));
+        let sent_token = if workload.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
+        let request = JobDispatchRequest { job_id: PIPELINE_JOB.to_owned(), ..JobDispatchRequest::default() };
+        let call = async |server| jobs::dispatch(&server, &Caller::anonymous(), "default", request, sent_token).await;
         let Some((_, response)) = workload.call(call).await else { continue };
         let child = response.dispatched_job_id;
-        workload.count("dispatches");
+        workload.increment("dispatches");
         workload.trace.log(format!("{token} was dispatched as {child}"));
-        let before = workload.dispatched.lock().unwrap().insert(token.clone(), child.clone());
-        if let Some(before) = before.filter(|before| *before != child) {
-            workload.violations.lock().unwrap().push(format!("{token} was dispatched as {before} and as {child}"));
+        let previous = workload.dispatched.lock().unwrap().insert(token.clone(), child.clone());
+        if let Some(previous) = previous.filter(|previous| *previous != child) {
+            workload.violations.lock().unwrap().push(format!("{token} was dispatched as {previous} and as {child}"));
         }
     }
 }
 
-async fn stop(workload: &Workload, id: &str, options: StopOptions) -> bool {
+async fn stop_job(workload: &Workload, id: &str, options: StopOptions) -> bool {
     workload
         .call(async |server| jobs::deregister(&server, &Caller::anonymous(), "default", id, options).await)
         .await
@@ -102,7 +106,7 @@ async fn stop(workload: &Workload, id: &str, options: StopOptions) -> bool {
 /// Stops the periodic job, so that the cluster can converge.
 pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
-        if stop(workload, PERIODIC, StopOptions::default()).await {
+        if stop_job(workload, PERIODIC_JOB, StopOptions::default()).await {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -117,7 +121,7 @@ pub struct Launches(BTreeMap<Text, u64>);
 impl Launches {
     /// Returns a violation for each launch that was seen before with a different create index.
     pub fn check(&mut self, state: &State) -> Vec<String> {
-        let duplicates = state.children("default", PERIODIC).filter_map(|child| {
+        let duplicates = state.children("default", PERIODIC_JOB).filter_map(|child| {
             let first = *self.0.entry(child.id.clone()).or_insert(child.create_index);
             (first != child.create_index)
                 .then(|| format!("{} was launched at {first} and at {}", child.id, child.create_index))
@@ -132,7 +136,7 @@ impl Launches {
 /// The violations of the dispatch invariants in a state.
 pub fn check(state: &State) -> Vec<String> {
     let (mut violations, mut tokens) = (Vec::new(), BTreeSet::new());
-    for child in state.children("default", PIPELINE) {
+    for child in state.children("default", PIPELINE_JOB) {
         let token = &child.dispatch_idempotency_token;
         if !token.is_empty() && !tokens.insert(token) {
             violations.push(format!("{token} has two children"));
@@ -150,15 +154,15 @@ pub fn check(state: &State) -> Vec<String> {
 }
 
 /// The conditions not yet met after healing: every child is terminal, and every pipeline has completed or failed.
-pub fn missing(state: &State, workload: &Workload) -> Vec<String> {
-    let children = state.children("default", PERIODIC).chain(state.children("default", PIPELINE));
+pub fn unmet_conditions(state: &State, workload: &Workload) -> Vec<String> {
+    let children = state.children("default", PERIODIC_JOB).chain(state.children("default", PIPELINE_JOB));
     let unfinished = children.filter(|child| child.status != JobStatus::Dead);
-    let mut missing: Vec<String> = unfinished.map(|child| format!("{} is {}", child.id, child.status)).collect();
+    let mut unmet: Vec<String> = unfinished.map(|child| format!("{} is {}", child.id, child.status)).collect();
     for id in workload.dispatched.lock().unwrap().values() {
-        let last = state.job_summary("default", id).and_then(|summary| summary.summary.get("second"));
-        if last.is_none_or(|last| last.complete + last.failed == 0) {
-            missing.push(format!("the last step of {id} has neither completed nor failed: {last:?}"));
+        let last_step = state.job_summary("default", id).and_then(|summary| summary.summary.get("second"));
+        if last_step.is_none_or(|last_step| last_step.complete + last_step.failed == 0) {
+            unmet.push(format!("the last step of {id} has neither completed nor failed: {last_step:?}"));
         }
     }
-    missing
+    unmet
 }

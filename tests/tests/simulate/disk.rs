@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use nomadd_raft::disk::{Disk, DiskFile, Open};
+use nomadd_raft::disk::{Disk, DiskFile, OpenMode};
 
 use super::mutant::Mutant;
 use super::random::Random;
@@ -17,7 +17,7 @@ use super::tamper;
 
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
-struct Content {
+struct FileContent {
     current: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
@@ -26,27 +26,27 @@ struct Content {
 /// A change to directory entries.
 #[derive(Clone, Debug)]
 enum DirectoryChange {
-    Put(PathBuf, u64),
+    Create(PathBuf, u64),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
 }
 
 #[derive(Clone, Debug, Default)]
 struct Inner {
-    contents: BTreeMap<u64, Content>,
+    contents: BTreeMap<u64, FileContent>,
     names: BTreeMap<PathBuf, u64>,
-    durable: BTreeMap<PathBuf, u64>,
-    pending: Vec<DirectoryChange>,
+    durable_names: BTreeMap<PathBuf, u64>,
+    unsynced_changes: Vec<DirectoryChange>,
     directories: BTreeSet<PathBuf>,
-    next: u64,
+    last_inode: u64,
     /// The last vote that the mutant let through.
-    vote: Option<Vec<u8>>,
+    last_vote: Option<Vec<u8>>,
 }
 
 impl DirectoryChange {
     fn apply(self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
-            Self::Put(path, file) => drop(names.insert(path, file)),
+            Self::Create(path, file) => drop(names.insert(path, file)),
             Self::Rename(from, to) => {
                 if let Some(file) = names.remove(&from) {
                     names.insert(to, file);
@@ -62,7 +62,7 @@ impl DirectoryChange {
 pub struct Storage {
     inner: Mutex<Inner>,
     pub full: AtomicBool,
-    pub failing: AtomicBool,
+    pub sync_fails: AtomicBool,
     incarnations: AtomicU64,
     mutant: Option<Mutant>,
     random: Random,
@@ -73,7 +73,7 @@ impl Storage {
         Arc::new(Self {
             inner: Mutex::default(),
             full: AtomicBool::new(false),
-            failing: AtomicBool::new(false),
+            sync_fails: AtomicBool::new(false),
             incarnations: AtomicU64::new(0),
             mutant,
             random,
@@ -81,33 +81,36 @@ impl Storage {
     }
 
     /// A view for a new incarnation; earlier views fail from now on.
-    pub fn view(self: &Arc<Self>) -> Arc<View> {
-        Arc::new(View { storage: Arc::clone(self), incarnation: self.incarnations.fetch_add(1, Ordering::SeqCst) + 1 })
+    pub fn view(self: &Arc<Self>) -> Arc<DiskView> {
+        Arc::new(DiskView {
+            storage: Arc::clone(self),
+            incarnation: self.incarnations.fetch_add(1, Ordering::SeqCst) + 1,
+        })
     }
 
     /// Simulates a power loss, which keeps a random part of the unsynced data.
     pub fn crash(&self) {
         self.incarnations.fetch_add(1, Ordering::SeqCst);
         let mut inner = self.inner.lock().unwrap();
-        let keep = self.random.below(inner.pending.len() as u64 + 1) as usize;
-        let mut names = std::mem::take(&mut inner.durable);
-        for change in std::mem::take(&mut inner.pending).into_iter().take(keep) {
+        let surviving_changes = self.random.below(inner.unsynced_changes.len() as u64 + 1) as usize;
+        let mut names = std::mem::take(&mut inner.durable_names);
+        for change in std::mem::take(&mut inner.unsynced_changes).into_iter().take(surviving_changes) {
             change.apply(&mut names);
         }
-        inner.durable.clone_from(&names);
+        inner.durable_names.clone_from(&names);
         inner.names = names;
         for content in inner.contents.values_mut() {
-            let mut kept = std::mem::take(&mut content.durable);
+            let mut surviving = std::mem::take(&mut content.durable);
             for (offset, data) in std::mem::take(&mut content.unsynced) {
                 let length = match self.random.below(3) {
                     0 => 0,
                     1 => data.len(),
                     _ => self.random.below(data.len() as u64 + 1) as usize,
                 };
-                put(&mut kept, offset, &data[..length]);
+                write_into(&mut surviving, offset, &data[..length]);
             }
-            content.current.clone_from(&kept);
-            content.durable = kept;
+            content.current.clone_from(&surviving);
+            content.durable = surviving;
         }
         let Inner { contents, names, .. } = &mut *inner;
         let used: BTreeSet<u64> = names.values().copied().collect();
@@ -115,81 +118,81 @@ impl Storage {
     }
 
     /// A copy of the current content, as if all of it were synced.
-    pub fn copy(&self) -> Copy {
-        Copy(self.inner.lock().unwrap().clone())
+    pub fn capture_image(&self) -> DiskImage {
+        DiskImage(self.inner.lock().unwrap().clone())
     }
     /// Replaces the disk's content with an image.
-    pub fn restore(&self, copy: &Copy) {
-        *self.inner.lock().unwrap() = copy.0.clone();
+    pub fn restore(&self, image: &DiskImage) {
+        *self.inner.lock().unwrap() = image.0.clone();
     }
     /// Deletes all files except those with these names.
     pub fn wipe(&self, except: &[&str]) {
         let mut inner = self.inner.lock().unwrap();
-        let is_kept = |path: &PathBuf| except.iter().any(|name| path.ends_with(name));
-        inner.names.retain(|path, _| is_kept(path));
-        inner.durable.retain(|path, _| is_kept(path));
-        inner.pending.clear();
+        let is_retained = |path: &PathBuf| except.iter().any(|name| path.ends_with(name));
+        inner.names.retain(|path, _| is_retained(path));
+        inner.durable_names.retain(|path, _| is_retained(path));
+        inner.unsynced_changes.clear();
     }
 }
 
 /// The image of a disk.
 #[derive(Clone, Debug)]
-pub struct Copy(Inner);
+pub struct DiskImage(Inner);
 
-fn put(into: &mut Vec<u8>, offset: usize, data: &[u8]) {
+fn write_into(buf: &mut Vec<u8>, offset: usize, data: &[u8]) {
     if data.is_empty() {
         return;
     }
-    if into.len() < offset + data.len() {
-        into.resize(offset + data.len(), 0);
+    if buf.len() < offset + data.len() {
+        buf.resize(offset + data.len(), 0);
     }
-    into[offset..offset + data.len()].copy_from_slice(data);
+    buf[offset..offset + data.len()].copy_from_slice(data);
 }
 
 /// The disk as one incarnation of a server sees it.
 #[derive(Debug)]
-pub struct View {
+pub struct DiskView {
     storage: Arc<Storage>,
     incarnation: u64,
 }
 
-fn error(errno: i32) -> io::Error {
+fn os_error(errno: i32) -> io::Error {
     io::Error::from_raw_os_error(errno)
 }
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-impl View {
-    fn alive(&self) -> io::Result<()> {
-        if self.storage.incarnations.load(Ordering::SeqCst) == self.incarnation { Ok(()) } else { Err(error(EIO)) }
+impl DiskView {
+    fn check_alive(&self) -> io::Result<()> {
+        if self.storage.incarnations.load(Ordering::SeqCst) == self.incarnation { Ok(()) } else { Err(os_error(EIO)) }
     }
-    fn writable(&self) -> io::Result<()> {
-        self.alive()?;
-        if self.storage.full.load(Ordering::SeqCst) { Err(error(ENOSPC)) } else { Ok(()) }
+    fn check_writable(&self) -> io::Result<()> {
+        self.check_alive()?;
+        if self.storage.full.load(Ordering::SeqCst) { Err(os_error(ENOSPC)) } else { Ok(()) }
     }
-    fn syncable(&self) -> io::Result<()> {
-        self.alive()?;
-        if self.storage.failing.load(Ordering::SeqCst) { Err(error(EIO)) } else { Ok(()) }
+    fn check_syncable(&self) -> io::Result<()> {
+        self.check_alive()?;
+        if self.storage.sync_fails.load(Ordering::SeqCst) { Err(os_error(EIO)) } else { Ok(()) }
     }
     fn change_directory(&self, change: DirectoryChange) {
         let mut inner = self.storage.inner.lock().unwrap();
         change.clone().apply(&mut inner.names);
-        inner.pending.push(change);
+        inner.unsynced_changes.push(change);
     }
 }
 
-/// `View` behind an Arc, since files refer to it.
+/// `DiskView` behind an Arc, since files refer to it.
 #[derive(Debug)]
-pub struct SimDisk(pub Arc<View>);
+pub struct SimDisk(pub Arc<DiskView>);
 
 impl Disk for SimDisk {
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        self.0.alive()?;
+        self.0.check_alive()?;
         self.0.storage.inner.lock().unwrap().directories.insert(path.to_owned());
         Ok(())
     }
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        self.0.alive()?;
+        self.0.check_alive()?;
         let inner = self.0.storage.inner.lock().unwrap();
         let files = inner.names.keys().filter(|path| path.parent() == Some(directory));
         // A directory exists as long as it has entries.
@@ -199,29 +202,29 @@ impl Disk for SimDisk {
         let names: BTreeSet<String> = files.map(PathBuf::as_path).chain(directories).filter_map(name).collect();
         Ok(names.into_iter().collect())
     }
-    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>> {
-        self.0.alive()?;
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        self.0.check_alive()?;
         let file = match mode {
-            Open::Read | Open::Write => {
+            OpenMode::Read | OpenMode::Write => {
                 let inner = self.0.storage.inner.lock().unwrap();
                 *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?
             }
-            Open::Create => {
-                self.0.writable()?;
+            OpenMode::Create => {
+                self.0.check_writable()?;
                 let mut inner = self.0.storage.inner.lock().unwrap();
-                inner.next += 1;
-                let file = inner.next;
-                inner.contents.insert(file, Content::default());
-                let change = DirectoryChange::Put(path.to_owned(), file);
+                inner.last_inode += 1;
+                let file = inner.last_inode;
+                inner.contents.insert(file, FileContent::default());
+                let change = DirectoryChange::Create(path.to_owned(), file);
                 change.clone().apply(&mut inner.names);
-                inner.pending.push(change);
+                inner.unsynced_changes.push(change);
                 file
             }
         };
-        Ok(Arc::new(SimFile { view: Arc::clone(&self.0), file }))
+        Ok(Arc::new(SimFile { view: Arc::clone(&self.0), inode: file }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.alive()?;
+        self.0.check_alive()?;
         if self.0.storage.mutant == Some(Mutant::MissingTable)
             && to.extension().is_some_and(|extension| extension == "snapshot")
         {
@@ -237,77 +240,77 @@ impl Disk for SimDisk {
         Ok(())
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.alive()?;
+        self.0.check_alive()?;
         self.0.change_directory(DirectoryChange::Remove(path.to_owned()));
         Ok(())
     }
     fn sync_directory(&self, _: &Path) -> io::Result<()> {
-        self.0.syncable()?;
+        self.0.check_syncable()?;
         if self.0.storage.mutant == Some(Mutant::NoFsync) {
             return Ok(());
         }
         let mut inner = self.0.storage.inner.lock().unwrap();
-        inner.pending.clear();
-        inner.durable = inner.names.clone();
+        inner.unsynced_changes.clear();
+        inner.durable_names = inner.names.clone();
         Ok(())
     }
-    fn free(&self, _: &Path) -> io::Result<u64> {
+    fn free_bytes(&self, _: &Path) -> io::Result<u64> {
         Ok(if self.0.storage.full.load(Ordering::SeqCst) { 0 } else { 1 << 40 })
     }
 }
 
 #[derive(Debug)]
 struct SimFile {
-    view: Arc<View>,
-    file: u64,
+    view: Arc<DiskView>,
+    inode: u64,
 }
 
 impl SimFile {
-    fn with<T>(&self, work: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
+    fn with_content<T>(&self, f: impl FnOnce(&mut FileContent) -> T) -> io::Result<T> {
         let mut inner = self.view.storage.inner.lock().unwrap();
-        inner.contents.get_mut(&self.file).map(work).ok_or_else(|| error(EIO))
+        inner.contents.get_mut(&self.inode).map(f).ok_or_else(|| os_error(EIO))
     }
 }
 
 impl DiskFile for SimFile {
     fn length(&self) -> io::Result<u64> {
-        self.view.alive()?;
-        self.with(|content| content.current.len() as u64)
+        self.view.check_alive()?;
+        self.with_content(|content| content.current.len() as u64)
     }
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.view.alive()?;
-        self.with(|content| {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.view.check_alive()?;
+        self.with_content(|content| {
             let rest = content.current.get(offset as usize..).unwrap_or_default();
-            let count = rest.len().min(into.len());
-            into[..count].copy_from_slice(&rest[..count]);
+            let count = rest.len().min(buf.len());
+            buf[..count].copy_from_slice(&rest[..count]);
             count
         })
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.view.writable()?;
+        self.view.check_writable()?;
         let mut data = data.to_vec();
         let mutant = self.view.storage.mutant;
         if matches!(mutant, Some(Mutant::VoteNotPersisted | Mutant::LostTruncation)) {
             let mut inner = self.view.storage.inner.lock().unwrap();
-            let Inner { contents, vote, .. } = &mut *inner;
-            let start = contents.get(&self.file).map(|content| content.current.clone()).unwrap_or_default();
-            tamper::records(&start, &mut data, mutant, vote);
+            let Inner { contents, last_vote, .. } = &mut *inner;
+            let existing = contents.get(&self.inode).map(|content| content.current.clone()).unwrap_or_default();
+            tamper::alter_log_records(&existing, &mut data, mutant, last_vote);
         }
-        self.with(|content| {
-            put(&mut content.current, offset as usize, &data);
+        self.with_content(|content| {
+            write_into(&mut content.current, offset as usize, &data);
             content.unsynced.push((offset as usize, data));
         })
     }
     fn reserve(&self, _: u64) -> io::Result<()> {
         // Behaves like a file system without preallocation, which is allowed and keeps the files small.
-        self.view.writable()
+        self.view.check_writable()
     }
     fn sync(&self) -> io::Result<()> {
-        self.view.syncable()?;
+        self.view.check_syncable()?;
         if self.view.storage.mutant == Some(Mutant::NoFsync) {
             return Ok(());
         }
-        self.with(|content| {
+        self.with_content(|content| {
             content.unsynced.clear();
             content.durable.clone_from(&content.current);
         })

@@ -20,7 +20,7 @@ use super::workload::Workload;
 /// The CSI plugin that every node advertises.
 pub const PLUGIN: &str = "plugin";
 const NAMESPACE: &str = "default";
-const NAME: &str = "contended";
+const RESOURCE_NAME: &str = "contended";
 const CONTENDERS: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -65,15 +65,15 @@ pub fn start(workload: &Arc<Workload>, random: &Random) {
 
 impl Contest {
     async fn contend(self: Arc<Self>) {
-        while !self.workload.stopped() {
+        while !self.workload.is_stopped() {
             tokio::time::sleep(self.random.millis(50, 400)).await;
             let Some(state) = self.workload.leader().map(|(_, leader)| leader.server.state()) else { continue };
-            if self.resource == Resource::Volume && state.csi_volume(NAMESPACE, NAME).is_none() {
+            if self.resource == Resource::Volume && state.csi_volume(NAMESPACE, RESOURCE_NAME).is_none() {
                 self.propose(register_volume()).await;
                 continue;
             }
-            let Some((ticket, mut request)) = self.request(&state) else { continue };
-            let (mutant, count) = match self.resource {
+            let Some((ticket, mut request)) = self.acquire_command(&state) else { continue };
+            let (mutant, counter) = match self.resource {
                 Resource::Lock => (Mutant::NoLockCheck, "locks granted"),
                 Resource::Volume => (Mutant::NoClaimCheck, "claims granted"),
             };
@@ -83,14 +83,14 @@ impl Contest {
             }
             drop(state);
             if self.propose(request).await {
-                self.workload.count(count);
+                self.workload.increment(counter);
                 self.workload.trace.log(format!("{ticket} holds the {:?}", self.resource));
-                if let Some(other) = self.tickets.lock().unwrap().holder.replace(ticket.clone()) {
+                if let Some(previous_holder) = self.tickets.lock().unwrap().holder.replace(ticket.clone()) {
                     self.workload
                         .violations
                         .lock()
                         .unwrap()
-                        .push(format!("{other} and {ticket} both hold the {:?}", self.resource));
+                        .push(format!("{previous_holder} and {ticket} both hold the {:?}", self.resource));
                 }
                 tokio::time::sleep(self.random.millis(50, 600)).await;
                 self.tickets.lock().unwrap().holder = None;
@@ -113,9 +113,9 @@ impl Contest {
     }
 
     /// A new ticket, and the command that acquires the resource with it.
-    fn request(&self, state: &State) -> Option<(String, Command)> {
+    fn acquire_command(&self, state: &State) -> Option<(String, Command)> {
         let mut tickets = self.tickets.lock().unwrap();
-        let (namespace, name) = (NAMESPACE.into(), NAME.into());
+        let (namespace, name) = (NAMESPACE.into(), RESOURCE_NAME.into());
         let (ticket, command) = match self.resource {
             Resource::Lock => {
                 let id = format!("lock-{}", tickets.used.len());
@@ -126,8 +126,8 @@ impl Contest {
             Resource::Volume => {
                 let running = state.allocations().filter(|alloc| !alloc.client_status.is_terminal());
                 let alloc_id = running.map(|alloc| alloc.id).find(|id| !tickets.used.contains(&id.to_string()))?;
-                let take = CsiClaimTake { namespace, volume_id: name, alloc_id, ..CsiClaimTake::default() };
-                (alloc_id.to_string(), Command::CsiClaimTake(take))
+                let claim = CsiClaimTake { namespace, volume_id: name, alloc_id, ..CsiClaimTake::default() };
+                (alloc_id.to_string(), Command::CsiClaimTake(claim))
             }
         };
         tickets.used.insert(ticket.clone());
@@ -140,14 +140,17 @@ impl Contest {
         match self.resource {
             Resource::Lock => Vec::from_iter(state.variable_locks().filter_map(|variable| {
                 let id = variable.meta.lock.as_ref()?.id.clone();
-                let release =
-                    VariableLockRelease { namespace: NAMESPACE.into(), path: NAME.into(), lock_id: (&id).into() };
+                let release = VariableLockRelease {
+                    namespace: NAMESPACE.into(),
+                    path: RESOURCE_NAME.into(),
+                    lock_id: (&id).into(),
+                };
                 Some((id, Command::VariableLockRelease(release)))
             })),
             Resource::Volume => Vec::from_iter(state.csi_claims().map(|(_, claim)| {
                 let release = CsiClaimRelease {
                     namespace: NAMESPACE.into(),
-                    volume_id: NAME.into(),
+                    volume_id: RESOURCE_NAME.into(),
                     alloc_id: claim.alloc_id,
                     step: ReleaseStep::NodeUnpublished,
                     ..CsiClaimRelease::default()
@@ -173,7 +176,7 @@ fn register_volume() -> Command {
     let capability =
         CSIVolumeCapability { access_mode: "single-node-writer".into(), attachment_mode: "file-system".into() };
     let volume = CSIVolume {
-        id: NAME.into(),
+        id: RESOURCE_NAME.into(),
         namespace: NAMESPACE.into(),
         plugin_id: PLUGIN.into(),
         requested_capabilities: vec![capability],

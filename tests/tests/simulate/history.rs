@@ -9,23 +9,23 @@ use std::collections::{BTreeMap, HashSet};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Read this value; 0 if there was no write yet.
-    Read { saw: u64 },
-    /// Replaced the value `over`.
-    Wrote { over: u64, mark: u64 },
-    /// Was rejected because `over` is no longer current.
-    Refused { over: u64 },
-    /// Tried to replace `over`, with an unknown outcome.
-    Indeterminate { over: u64, mark: u64 },
+    Read { value: u64 },
+    /// Replaced the value `expected`.
+    Write { expected: u64, new_value: u64 },
+    /// Was rejected because `expected` is no longer current.
+    RejectedWrite { expected: u64 },
+    /// Tried to replace `expected`, with an unknown outcome.
+    Indeterminate { expected: u64, new_value: u64 },
 }
 
-/// An operation; `returned` is `u64::MAX` if its outcome is unknown.
+/// An operation; `returned_at` is `u64::MAX` if its outcome is unknown.
 #[derive(Clone, Debug)]
 #[expect(dead_code, reason = "the client is only printed")]
 pub struct Operation {
     pub client: String,
-    pub called: u64,
-    pub returned: u64,
-    pub what: Effect,
+    pub called_at: u64,
+    pub returned_at: u64,
+    pub effect: Effect,
 }
 
 /// The operations of every key.
@@ -41,16 +41,16 @@ impl History {
         self.clock += 1;
         self.clock
     }
-    pub fn record(&mut self, key: &str, client: &str, called: u64, what: Effect) {
-        let returned = if matches!(what, Effect::Indeterminate { .. }) { u64::MAX } else { self.next_timestamp() };
-        let operation = Operation { client: client.to_owned(), called, returned, what };
+    pub fn record(&mut self, key: &str, client: &str, called_at: u64, effect: Effect) {
+        let returned_at = if matches!(effect, Effect::Indeterminate { .. }) { u64::MAX } else { self.next_timestamp() };
+        let operation = Operation { client: client.to_owned(), called_at, returned_at, effect };
         self.keys.entry(key.to_owned()).or_default().push(operation);
     }
     /// Describes each history that is not linearizable.
     pub fn violations(&self) -> Vec<String> {
-        let violations = self.keys.iter().filter_map(|(key, operations)| match linearizable(operations) {
-            Verdict::Yes => None,
-            Verdict::No(stuck) => Some(format!(
+        let violations = self.keys.iter().filter_map(|(key, operations)| match check_linearizable(operations) {
+            Verdict::Linearizable => None,
+            Verdict::NotLinearizable(stuck) => Some(format!(
                 "the history of {key} is not linearizable: no position fits {stuck:?} ({} operations)",
                 operations.len()
             )),
@@ -62,77 +62,83 @@ impl History {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Yes,
-    No(String),
+    Linearizable,
+    NotLinearizable(String),
     Unknown,
 }
 
 /// The maximum number of search steps.
-const STEPS: usize = 3_000_000;
+const MAX_STEPS: usize = 3_000_000;
 
-fn apply(what: &Effect, current: u64) -> Option<u64> {
-    match *what {
-        Effect::Read { saw } => (saw == current).then_some(current),
-        Effect::Wrote { over, mark } | Effect::Indeterminate { over, mark } => (over == current).then_some(mark),
-        Effect::Refused { over } => (over != current).then_some(current),
+fn apply(effect: &Effect, current: u64) -> Option<u64> {
+    match *effect {
+        Effect::Read { value } => (value == current).then_some(current),
+        Effect::Write { expected, new_value } | Effect::Indeterminate { expected, new_value } => {
+            (expected == current).then_some(new_value)
+        }
+        Effect::RejectedWrite { expected } => (expected != current).then_some(current),
     }
 }
 
 /// Searches for a linearization.
-pub fn linearizable(operations: &[Operation]) -> Verdict {
+pub fn check_linearizable(operations: &[Operation]) -> Verdict {
     let mut operations: Vec<&Operation> = operations.iter().collect();
-    operations.sort_by_key(|operation| operation.called);
-    let completed = operations.iter().filter(|operation| operation.returned != u64::MAX).count();
+    operations.sort_by_key(|operation| operation.called_at);
+    let completed = operations.iter().filter(|operation| operation.returned_at != u64::MAX).count();
     let words = operations.len().div_ceil(64);
     let mut seen: HashSet<(Vec<u64>, u64)> = HashSet::new();
     let mut stack = vec![(vec![0_u64; words], 0_u64, 0_usize)];
-    let (mut steps, mut best, mut stuck) = (0, 0, String::new());
-    while let Some((done, value, count)) = stack.pop() {
+    let (mut steps, mut max_depth, mut stuck) = (0, 0, String::new());
+    while let Some((linearized, value, count)) = stack.pop() {
         if count == completed {
-            return Verdict::Yes;
+            return Verdict::Linearizable;
         }
         steps += 1;
-        if steps > STEPS {
+        if steps > MAX_STEPS {
             return Verdict::Unknown;
         }
-        let is_done = |index: usize| done[index / 64] >> (index % 64) & 1 == 1;
-        let remaining = || operations.iter().enumerate().filter(|(index, _)| !is_done(*index));
-        let Some(first_return) = remaining().map(|(_, operation)| operation.returned).min() else { continue };
-        if count >= best {
-            best = count;
-            let blocking = remaining().find(|(_, operation)| operation.returned == first_return);
+        let is_linearized = |index: usize| linearized[index / 64] >> (index % 64) & 1 == 1;
+        let remaining = || operations.iter().enumerate().filter(|(index, _)| !is_linearized(*index));
+        let Some(first_return) = remaining().map(|(_, operation)| operation.returned_at).min() else { continue };
+        if count >= max_depth {
+            max_depth = count;
+            let blocking = remaining().find(|(_, operation)| operation.returned_at == first_return);
             stuck = format!("{:?} while the value was {value}", blocking.map(|(_, operation)| operation));
         }
         for (index, operation) in remaining() {
-            if operation.called > first_return {
+            if operation.called_at > first_return {
                 break;
             }
-            let Some(next) = apply(&operation.what, value) else { continue };
-            let mut done = done.clone();
-            done[index / 64] |= 1 << (index % 64);
-            if seen.insert((done.clone(), next)) {
-                stack.push((done, next, count + usize::from(operation.returned != u64::MAX)));
+            let Some(next) = apply(&operation.effect, value) else { continue };
+            let mut linearized = linearized.clone();
+            linearized[index / 64] |= 1 << (index % 64);
+            if seen.insert((linearized.clone(), next)) {
+                stack.push((linearized, next, count + usize::from(operation.returned_at != u64::MAX)));
             }
         }
     }
-    Verdict::No(stuck)
+    Verdict::NotLinearizable(stuck)
 }
 
 /// Verifies the checker on histories with known verdicts.
-pub fn check_the_checker() {
-    let operation = |called, returned, what| Operation { client: "c".into(), called, returned, what };
-    let wrote = |called, returned, over, mark| operation(called, returned, Effect::Wrote { over, mark });
-    let read = |called, returned, saw| operation(called, returned, Effect::Read { saw });
-    let yes = |operations: &[Operation]| assert_eq!(linearizable(operations), Verdict::Yes);
-    let no = |operations: &[Operation]| assert!(matches!(linearizable(operations), Verdict::No(_)));
-    yes(&[wrote(1, 2, 0, 5), read(3, 4, 5)]);
-    no(&[wrote(1, 2, 0, 5), read(3, 4, 0)]);
-    yes(&[wrote(1, 4, 0, 5), read(2, 3, 0), read(5, 6, 5)]);
-    no(&[wrote(1, 6, 0, 5), read(2, 3, 5), read(4, 5, 0)]);
-    no(&[wrote(1, 2, 0, 5), wrote(3, 4, 0, 6)]);
-    let indeterminate = || operation(1, u64::MAX, Effect::Indeterminate { over: 0, mark: 9 });
-    yes(&[indeterminate(), read(2, 3, 0), read(4, 5, 9)]);
-    no(&[indeterminate(), read(2, 3, 9), read(4, 5, 0)]);
-    yes(&[indeterminate(), read(2, 3, 0)]);
-    no(&[operation(1, 2, Effect::Refused { over: 0 })]);
+pub fn self_test() {
+    let operation = |called_at, returned_at, effect| Operation { client: "c".into(), called_at, returned_at, effect };
+    let write = |called_at, returned_at, expected, new_value| {
+        operation(called_at, returned_at, Effect::Write { expected, new_value })
+    };
+    let read = |called_at, returned_at, value| operation(called_at, returned_at, Effect::Read { value });
+    let assert_linearizable =
+        |operations: &[Operation]| assert_eq!(check_linearizable(operations), Verdict::Linearizable);
+    let assert_not_linearizable =
+        |operations: &[Operation]| assert!(matches!(check_linearizable(operations), Verdict::NotLinearizable(_)));
+    assert_linearizable(&[write(1, 2, 0, 5), read(3, 4, 5)]);
+    assert_not_linearizable(&[write(1, 2, 0, 5), read(3, 4, 0)]);
+    assert_linearizable(&[write(1, 4, 0, 5), read(2, 3, 0), read(5, 6, 5)]);
+    assert_not_linearizable(&[write(1, 6, 0, 5), read(2, 3, 5), read(4, 5, 0)]);
+    assert_not_linearizable(&[write(1, 2, 0, 5), write(3, 4, 0, 6)]);
+    let indeterminate = || operation(1, u64::MAX, Effect::Indeterminate { expected: 0, new_value: 9 });
+    assert_linearizable(&[indeterminate(), read(2, 3, 0), read(4, 5, 9)]);
+    assert_not_linearizable(&[indeterminate(), read(2, 3, 9), read(4, 5, 0)]);
+    assert_linearizable(&[indeterminate(), read(2, 3, 0)]);
+    assert_not_linearizable(&[operation(1, 2, Effect::RejectedWrite { expected: 0 })]);
 }

@@ -10,7 +10,7 @@ use nomadd_runtime::{Clock, Runtime, TaskKind};
 use nomadd_server::{RpcService, Server};
 
 use super::autopilot;
-use super::disk::{Copy, SimDisk, Storage};
+use super::disk::{DiskImage, SimDisk, Storage};
 use super::mutant::Mutant;
 use super::net::{HostDialer, Incarnation, Net};
 use super::random::Random;
@@ -20,7 +20,7 @@ pub const START_TIME: i64 = 1_800_000_000_000_000_000;
 
 /// A running server.
 #[derive(Clone)]
-pub struct Running {
+pub struct RunningServer {
     pub incarnation: Incarnation,
     pub raft: Raft,
     pub server: Server,
@@ -32,14 +32,14 @@ pub struct Host {
     pub number: usize,
     pub address: String,
     pub storage: Arc<Storage>,
-    pub running: Option<Running>,
+    pub running: Option<RunningServer>,
     pub incarnations: u64,
     /// The offset of its wall clock.
-    pub skew: Arc<AtomicI64>,
+    pub skew_ms: Arc<AtomicI64>,
     /// Its disk has lost the log but still has the server's ID.
-    pub lost: bool,
-    copies: Vec<(tokio::time::Instant, Copy)>,
-    keys: tempfile::TempDir,
+    pub log_lost: bool,
+    disk_images: Vec<(tokio::time::Instant, DiskImage)>,
+    keystore_dir: tempfile::TempDir,
     net: Arc<Net>,
     random: Random,
 }
@@ -47,38 +47,50 @@ pub struct Host {
 impl Host {
     pub fn new(number: usize, net: &Arc<Net>, random: Random) -> Self {
         let storage = Storage::new(random.clone(), net.mutant);
-        let skew = Arc::new(AtomicI64::new(random.below(1000) as i64 - 500));
-        let keys = tempfile::tempdir().unwrap();
+        let skew_ms = Arc::new(AtomicI64::new(random.below(1000) as i64 - 500));
+        let keystore_dir = tempfile::tempdir().unwrap();
         let (address, net) = (format!("s{number}:4647"), Arc::clone(net));
-        let (running, incarnations, lost, copies) = (None, 0, false, Vec::new());
-        Self { number, address, storage, running, incarnations, skew, lost, copies, keys, net, random }
+        let (running, incarnations, log_lost, disk_images) = (None, 0, false, Vec::new());
+        Self {
+            number,
+            address,
+            storage,
+            running,
+            incarnations,
+            skew_ms,
+            log_lost,
+            disk_images,
+            keystore_dir,
+            net,
+            random,
+        }
     }
 
-    fn server(&self) -> nomadd_raft::Server {
+    fn raft_server(&self) -> nomadd_raft::Server {
         nomadd_raft::Server { name: format!("s{}.global", self.number), address: self.address.clone() }
     }
 
     /// Drives the clock of one incarnation: wall-clock time is offset by `skew`, monotonic time is not.
-    fn tick(&self, clock: Clock, incarnation: Incarnation) {
-        let (skew, started_at) = (Arc::clone(&self.skew), self.net.trace.started_at());
+    fn drive_clock(&self, clock: Clock, incarnation: Incarnation) {
+        let (skew, started_at) = (Arc::clone(&self.skew_ms), self.net.trace.started_at());
         let single_clock = self.net.mutant == Some(Mutant::OneClock);
-        let mut before = started_at.elapsed();
-        let mut set = move || {
+        let mut last_tick = started_at.elapsed();
+        let mut update_clock = move || {
             let now = started_at.elapsed();
             let wall_time = Time(START_TIME + now.as_nanos() as i64 + skew.load(Ordering::SeqCst) * 1_000_000);
             if single_clock {
                 clock.advance(wall_time.since(clock.now()));
             } else {
-                clock.advance(Span((now - before).as_nanos() as i64));
+                clock.advance(Span((now - last_tick).as_nanos() as i64));
                 clock.set(wall_time);
             }
-            before = now;
+            last_tick = now;
         };
-        set();
+        update_clock();
         tokio::spawn(async move {
             while incarnation.is_alive() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
-                set();
+                update_clock();
             }
         });
     }
@@ -86,9 +98,9 @@ impl Host {
     /// Opens the disk and starts serving.
     pub async fn start(&mut self) -> Result<(), String> {
         self.incarnations += 1;
-        let incarnation = Incarnation::begin();
+        let incarnation = Incarnation::start();
         let runtime = Runtime::simulated(self.random.seed());
-        self.tick(runtime.clock.clone(), incarnation.clone());
+        self.drive_clock(runtime.clock.clone(), incarnation.clone());
         let dialer = || {
             Arc::new(HostDialer {
                 net: Arc::clone(&self.net),
@@ -96,12 +108,12 @@ impl Host {
                 incarnation: incarnation.clone(),
             })
         };
-        let mut config = Config::new("/sim/raft".into(), self.server(), Durability::Sync, runtime.clone());
+        let mut config = Config::new("/sim/raft".into(), self.raft_server(), Durability::Sync, runtime.clone());
         config.bootstrap = Bootstrap::Wait;
         config.disk = Arc::new(SimDisk(self.storage.view()));
         config.peers = Some(dialer());
-        config.limits.free = 0;
-        config.limits.segment = 64 << 10;
+        config.limits.min_free_bytes = 0;
+        config.limits.segment_bytes = 64 << 10;
         config.limits.snapshot_threshold = 150;
         config.limits.snapshot_interval = Duration::from_millis(700);
         config.limits.trailing_logs = 30;
@@ -115,19 +127,19 @@ impl Host {
             }
             Err(_) => return Err("opening the disk timed out".to_owned()),
         };
-        let mut config = nomadd_server::Config::new(self.keys.path().to_owned());
+        let mut config = nomadd_server::Config::new(self.keystore_dir.path().to_owned());
         config.name = format!("s{}", self.number).into();
         config.id = raft.id().to_string().into();
         config.rpc_address = self.address.as_str().into();
-        config.expect = 0;
-        config.dial = Some(dialer());
+        config.bootstrap_expect = 0;
+        config.dialer = Some(dialer());
         config.schedulers = 1;
         config.heartbeats.min_ttl = Span::from_secs(2);
         config.heartbeats.grace = Span::from_secs(2);
         config.heartbeats.failover_ttl = Span::from_secs(6);
         config.broker.nack_timeout = Span::from_secs(10);
-        config.broker.first_delay = Span::from_millis(200);
-        config.broker.later_delay = Span::from_secs(1);
+        config.broker.initial_delay = Span::from_millis(200);
+        config.broker.subsequent_delay = Span::from_secs(1);
         config.broker.delivery_limit = 20;
         // The first leader's setting applies to all: with 1 s most absent servers are removed, with 5 s few are.
         config.autopilot.server_stabilization_time = Span::from_secs(*self.random.pick(&[1, 5]));
@@ -135,7 +147,7 @@ impl Host {
         let runtime = Runtime { tasks: leader_loops.clone(), ..runtime };
         let server = Server::start(config, raft.clone(), runtime).map_err(|error| error.to_string())?;
         if self.net.extra_faults.servers {
-            leader_loops.spawn(TaskKind::LeaderDuty, autopilot::autopilot(server.clone(), Arc::clone(&self.net)));
+            leader_loops.spawn(TaskKind::LeaderLoop, autopilot::run_autopilot(server.clone(), Arc::clone(&self.net)));
         }
         let (net, mut leadership) = (Arc::clone(&self.net), raft.leadership());
         tokio::spawn(async move {
@@ -145,8 +157,8 @@ impl Host {
             }
         });
         self.net.listen(&self.address, Arc::new(RpcService::new(server.clone())), &incarnation);
-        self.net.pool.lock().unwrap().insert(self.server().name, (raft.id(), self.server()));
-        self.running = Some(Running { incarnation, raft, server, leader_loops });
+        self.net.pool.lock().unwrap().insert(self.raft_server().name, (raft.id(), self.raft_server()));
+        self.running = Some(RunningServer { incarnation, raft, server, leader_loops });
         Ok(())
     }
 
@@ -157,13 +169,13 @@ impl Host {
         self.net.close(&self.address);
         self.storage.crash();
         running.leader_loops.cancel();
-        let armed = self.net.armed.load(Ordering::SeqCst);
+        let armed = self.net.mutant_armed.load(Ordering::SeqCst);
         match self.net.mutant.filter(|_| armed) {
             Some(Mutant::ReusedId) => self.storage.wipe(&["version.json"]),
             Some(Mutant::OldCopy) => {
-                let is_old = |at: &tokio::time::Instant| at.elapsed() > Duration::from_secs(2);
-                if let Some((_, copy)) = self.copies.iter().rev().find(|(at, _)| is_old(at)) {
-                    self.storage.restore(copy);
+                let is_old = |taken_at: &tokio::time::Instant| taken_at.elapsed() > Duration::from_secs(2);
+                if let Some((_, image)) = self.disk_images.iter().rev().find(|(taken_at, _)| is_old(taken_at)) {
+                    self.storage.restore(image);
                     self.storage.crash();
                 }
             }
@@ -174,16 +186,16 @@ impl Host {
     /// Deletes the log but not the marker that there was one. The server must then refuse to take part.
     pub fn lose_log(&mut self) {
         self.storage.wipe(&["version.json", "member"]);
-        self.copies.clear();
-        self.lost = true;
+        self.disk_images.clear();
+        self.log_lost = true;
     }
 
     /// Replaces the disk, so that the server restarts with a new ID and the same name.
     pub fn replace_disk(&mut self) {
         self.storage.wipe(&[]);
-        self.copies.clear();
-        self.keys = tempfile::tempdir().unwrap();
-        self.lost = false;
+        self.disk_images.clear();
+        self.keystore_dir = tempfile::tempdir().unwrap();
+        self.log_lost = false;
     }
 
     /// Gives the host a new address.
@@ -192,20 +204,20 @@ impl Host {
     }
 
     /// Saves an image of the disk, for the mutant that restores it.
-    pub fn copy(&mut self) {
-        if self.net.mutant == Some(Mutant::OldCopy) && self.net.armed.load(Ordering::SeqCst) {
-            self.copies.push((tokio::time::Instant::now(), self.storage.copy()));
+    pub fn save_disk_image(&mut self) {
+        if self.net.mutant == Some(Mutant::OldCopy) && self.net.mutant_armed.load(Ordering::SeqCst) {
+            self.disk_images.push((tokio::time::Instant::now(), self.storage.capture_image()));
         }
     }
 
     pub fn id(&self) -> Option<ServerId> {
         self.running.as_ref().map(|running| running.raft.id())
     }
-    pub fn listed(&self) -> Option<(ServerId, nomadd_raft::Server)> {
-        self.id().map(|id| (id, self.server()))
+    pub fn raft_entry(&self) -> Option<(ServerId, nomadd_raft::Server)> {
+        self.id().map(|id| (id, self.raft_server()))
     }
     /// Whether it runs with this server's ID and address.
-    pub fn is(&self, id: ServerId, server: &nomadd_raft::Server) -> bool {
-        self.id() == Some(id) && self.server() == *server
+    pub fn has_identity(&self, id: ServerId, server: &nomadd_raft::Server) -> bool {
+        self.id() == Some(id) && self.raft_server() == *server
     }
 }

@@ -11,12 +11,12 @@ use nomadd_state::State;
 use super::children::{self, Launches};
 use super::host::Host;
 use super::nemesis::ExtraFaults;
-use super::node::{FakeNode, MEMORY};
+use super::node::{FakeNode, MEMORY_MB};
 use super::rollout;
 use super::workload::{self, Workload};
 
 /// The errors of a server that was removed, or that came back with a new ID while its old one was still a member.
-const REMOVED: [&str; 2] = ["was removed from the cluster", "remove the old one first"];
+const REMOVAL_ERRORS: [&str; 2] = ["was removed from the cluster", "remove the old one first"];
 
 /// The observations so far.
 #[derive(Default)]
@@ -25,14 +25,14 @@ pub struct Invariants {
     /// The state at each index, from the first server that reached it.
     states: BTreeMap<u64, (usize, Arc<State>)>,
     /// Each server's incarnation and last applied index.
-    last: BTreeMap<usize, (u64, u64)>,
+    last_applied: BTreeMap<usize, (u64, u64)>,
     leaders: BTreeMap<u64, ServerId>,
     /// The sequence number of the client's latest report on each allocation.
     reports: BTreeMap<AllocationId, u64>,
     reports_index: u64,
     pub launches: Launches,
     checked_steps: u64,
-    pub compared: u64,
+    pub states_compared: u64,
     pub violations: Vec<String>,
 }
 
@@ -45,34 +45,37 @@ impl Invariants {
         for host in hosts {
             let Some(running) = &host.running else { continue };
             let leadership = running.raft.leadership().borrow().clone();
-            if leadership.leading {
+            if leadership.is_leader {
                 let leader = *self.leaders.entry(leadership.term).or_insert(running.raft.id());
                 if leader != running.raft.id() {
                     self.violations.push(format!("term {} has two leaders", leadership.term));
                 }
             }
-            let is_expected =
-                |text: &str| host.lost || self.extra_faults.servers && REMOVED.iter().any(|what| text.contains(what));
-            if let Some(text) = running.raft.refused().filter(|text| !is_expected(text)) {
+            let is_expected = |text: &str| {
+                host.log_lost
+                    || self.extra_faults.servers && REMOVAL_ERRORS.iter().any(|fragment| text.contains(fragment))
+            };
+            if let Some(text) = running.raft.exclusion_reason().filter(|text| !is_expected(text)) {
                 self.violations.push(format!("s{} refuses to participate: {text}", host.number));
             }
             let index = running.raft.applied_index();
-            let (incarnation, before) = self.last.insert(host.number, (host.incarnations, index)).unwrap_or_default();
-            if incarnation == host.incarnations && index == before {
+            let (incarnation, previous) =
+                self.last_applied.insert(host.number, (host.incarnations, index)).unwrap_or_default();
+            if incarnation == host.incarnations && index == previous {
                 continue;
             }
-            if incarnation == host.incarnations && index < before {
-                self.violations.push(format!("s{} went back from index {before} to {index}", host.number));
+            if incarnation == host.incarnations && index < previous {
+                self.violations.push(format!("s{} went back from index {previous} to {index}", host.number));
             }
             let state = running.raft.state();
             match self.states.get(&index) {
-                Some((other, known)) => {
-                    self.compared += 1;
-                    if **known != *state {
+                Some((other_server, reference)) => {
+                    self.states_compared += 1;
+                    if **reference != *state {
                         self.violations.push(format!(
-                            "s{} and s{other} differ at index {index}: {}",
+                            "s{} and s{other_server} differ at index {index}: {}",
                             host.number,
-                            difference(known, &state)
+                            differing_tables(reference, &state)
                         ));
                     }
                 }
@@ -110,17 +113,18 @@ impl Invariants {
                     self.violations.push(format!("at index {index} port {} of a node is assigned twice", port.value));
                 }
             }
-            let lost = alloc.client_status == ClientStatus::Unknown || alloc.desired_transition.migrate == Some(true);
+            let is_replaceable =
+                alloc.client_status == ClientStatus::Unknown || alloc.desired_transition.migrate == Some(true);
             // A canary shares its name with an allocation of another version.
             let version = (alloc.job_id == rollout::JOB).then_some(alloc.job_version);
-            if !lost && !names.insert((alloc.name.clone(), version)) {
+            if !is_replaceable && !names.insert((alloc.name.clone(), version)) {
                 self.violations.push(format!("at index {index} {} is desired to run twice", alloc.name));
             }
         }
         for (node, memory) in memory {
-            if memory > MEMORY {
+            if memory > MEMORY_MB {
                 self.violations
-                    .push(format!("at index {index} node {} has allocated {memory} MB of {MEMORY}", node.short()));
+                    .push(format!("at index {index} node {} has allocated {memory} MB of {MEMORY_MB}", node.short()));
             }
         }
         let violations =
@@ -132,10 +136,10 @@ impl Invariants {
         self.reports_index = index;
         for alloc in state.allocations() {
             let Ok(report_number) = alloc.client_description.parse::<u64>() else { continue };
-            let before = self.reports.insert(alloc.id, report_number).unwrap_or(0);
-            if report_number < before {
+            let previous = self.reports.insert(alloc.id, report_number).unwrap_or(0);
+            if report_number < previous {
                 self.violations.push(format!(
-                    "at index {index} allocation {} went back from its node's report {before} to {report_number}",
+                    "at index {index} allocation {} went back from its node's report {previous} to {report_number}",
                     alloc.id.short()
                 ));
             }
@@ -143,68 +147,69 @@ impl Invariants {
     }
 
     /// The conditions of the final state that are not yet met.
-    pub fn missing(&self, hosts: &[Host], nodes: &[FakeNode], workload: &Workload) -> Vec<String> {
-        let mut missing = Vec::new();
+    pub fn unmet_conditions(&self, hosts: &[Host], nodes: &[FakeNode], workload: &Workload) -> Vec<String> {
+        let mut unmet = Vec::new();
         let running: Vec<_> = hosts.iter().filter_map(|host| host.running.as_ref()).collect();
         if running.len() < hosts.len() {
-            missing.push("a server is down".to_owned());
-            return missing;
+            unmet.push("a server is down".to_owned());
+            return unmet;
         }
         let index = running[0].raft.applied_index();
-        if running.iter().any(|one| one.raft.applied_index() != index) {
-            let all: Vec<u64> = running.iter().map(|one| one.raft.applied_index()).collect();
-            missing.push(format!("the servers are at {all:?}"));
+        if running.iter().any(|item| item.raft.applied_index() != index) {
+            let indexes: Vec<u64> = running.iter().map(|item| item.raft.applied_index()).collect();
+            unmet.push(format!("the servers are at {indexes:?}"));
         }
-        let leading = running.iter().filter(|one| one.server.leads()).count();
-        if leading != 1 {
-            missing.push(format!("{leading} servers lead"));
+        let leaders = running.iter().filter(|item| item.server.is_leader()).count();
+        if leaders != 1 {
+            unmet.push(format!("{leaders} servers lead"));
         }
         let members = running[0].raft.configuration().members;
-        let votes = |host: &Host| members.iter().any(|member| member.voter && host.is(member.id, &member.server));
-        if members.len() != hosts.len() || !hosts.iter().all(votes) {
-            missing.push(format!("the voters are not exactly the servers: {members:?}"));
+        let is_voter =
+            |host: &Host| members.iter().any(|member| member.voter && host.has_identity(member.id, &member.server));
+        if members.len() != hosts.len() || !hosts.iter().all(is_voter) {
+            unmet.push(format!("the voters are not exactly the servers: {members:?}"));
         }
         let state = running[0].raft.state();
         for id in workload::JOBS {
             let Some(job) = state.job("default", id) else { continue };
-            let wanted: i64 = job.task_groups.iter().map(|group| group.count).sum();
+            let desired: i64 = job.task_groups.iter().map(|group| group.count).sum();
             let job_allocs: Vec<_> = state.allocations_by_job("default", id).collect();
             let up_to_date = job_allocs
                 .iter()
-                .filter(|one| one.desired_status == DesiredStatus::Run && one.client_status == ClientStatus::Running)
-                .filter(|one| one.job_version == job.version)
+                .filter(|item| item.desired_status == DesiredStatus::Run && item.client_status == ClientStatus::Running)
+                .filter(|item| item.job_version == job.version)
                 .count();
-            if up_to_date as i64 != wanted {
-                missing.push(format!("{id} has {up_to_date} of {wanted} running at version {}", job.version));
-                missing.extend(job_allocs.iter().filter(|one| one.desired_status == DesiredStatus::Run).map(|one| {
-                    let (status, node) = (one.client_status, one.node_id.short());
-                    let (version, create_index) = (one.job_version, one.create_index);
-                    format!("  {} {status} on {node} of version {version}, created at {create_index}", one.name)
+            if up_to_date as i64 != desired {
+                unmet.push(format!("{id} has {up_to_date} of {desired} running at version {}", job.version));
+                unmet.extend(job_allocs.iter().filter(|item| item.desired_status == DesiredStatus::Run).map(|item| {
+                    let (status, node) = (item.client_status, item.node_id.short());
+                    let (version, create_index) = (item.job_version, item.create_index);
+                    format!("  {} {status} on {node} of version {version}, created at {create_index}", item.name)
                 }));
-                missing.extend(state.evaluations_by_job("default", id).map(|one| {
-                    let (status, cause, index) = (one.status, &one.triggered_by, one.modify_index);
-                    format!("  evaluation {} {status} by {cause} at {index}", one.id.short())
+                unmet.extend(state.evaluations_by_job("default", id).map(|item| {
+                    let (status, cause, index) = (item.status, &item.triggered_by, item.modify_index);
+                    format!("  evaluation {} {status} by {cause} at {index}", item.id.short())
                 }));
             }
             let pending = state.evaluations_by_job("default", id);
-            let pending = pending.filter(|one| !one.status.is_terminal()).count();
+            let pending = pending.filter(|item| !item.status.is_terminal()).count();
             if pending > 0 {
-                missing.push(format!("{id} has {pending} open evaluations"));
+                unmet.push(format!("{id} has {pending} open evaluations"));
             }
         }
-        missing.extend(children::missing(&state, workload));
-        missing.extend(rollout::missing(&state));
+        unmet.extend(children::unmet_conditions(&state, workload));
+        unmet.extend(rollout::unmet_conditions(&state));
         for node in nodes {
-            let (reported, waiting) = node.reported();
-            if waiting > 0 {
-                missing.push(format!("{} has {waiting} unsent reports", node.address));
+            let (reported, unsent) = node.report_status();
+            if unsent > 0 {
+                unmet.push(format!("{} has {unsent} unsent reports", node.address));
             }
             for (id, (report_number, status)) in reported {
                 // It may have been garbage collected.
                 let Some(alloc) = state.allocation(id) else { continue };
                 // The servers mark allocations on a down node as lost.
                 if alloc.client_status != status || alloc.client_description.as_ref() != report_number.to_string() {
-                    missing.push(format!(
+                    unmet.push(format!(
                         "allocation {} is {} ({:?}) and its node last reported {status} ({report_number})",
                         id.short(),
                         alloc.client_status,
@@ -214,7 +219,7 @@ impl Invariants {
             }
         }
         let lost_namespaces: Vec<_> = workload
-            .acknowledged
+            .acknowledged_namespaces
             .lock()
             .unwrap()
             .iter()
@@ -222,14 +227,14 @@ impl Invariants {
             .cloned()
             .collect();
         if !lost_namespaces.is_empty() {
-            missing.push(format!("acknowledged namespaces are gone: {}", lost_namespaces.join(" ")));
+            unmet.push(format!("acknowledged namespaces are gone: {}", lost_namespaces.join(" ")));
         }
-        missing
+        unmet
     }
 }
 
 /// Names the tables in which two states differ.
-fn difference(a: &State, b: &State) -> String {
+fn differing_tables(a: &State, b: &State) -> String {
     let mut parts = Vec::new();
     if !a.jobs().eq(b.jobs()) {
         parts.push("jobs");

@@ -46,7 +46,7 @@ impl Mutant {
     pub const fn needs_children(self) -> bool {
         matches!(self, Self::NoLaunchCheck | Self::NoTokenCheck)
     }
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|mutant| mutant.name() == name)
     }
 }

@@ -16,13 +16,13 @@ use super::random::Random;
 use super::workload::Workload;
 
 /// The scheduled end of a fault.
-enum Undo {
+enum Recovery {
     Restart(usize),
     /// The operator empties the data directory of a server that lost its log.
-    Replace(usize),
+    ReplaceDisk(usize),
     /// The server restarts at another address.
-    Move(usize),
-    Disk(usize),
+    ChangeAddress(usize),
+    RepairDisk(usize),
     Reconnect,
 }
 
@@ -41,36 +41,45 @@ pub struct Nemesis {
     net: Arc<Net>,
     workload: Arc<Workload>,
     nodes: Vec<String>,
-    next: Instant,
-    undo: Vec<(Instant, Undo)>,
+    next_fault_at: Instant,
+    recoveries: Vec<(Instant, Recovery)>,
     /// Crashes the next server that grants a vote.
-    waits_for_vote: bool,
-    copied: Instant,
+    crash_next_voter: bool,
+    last_image_at: Instant,
 }
 
 /// One hour, in milliseconds.
-const HOUR: u64 = 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
 /// A server that the leader heard from this recently counts as reachable.
 const RECENT_CONTACT: Duration = Duration::from_millis(200);
 /// How long the operator tries to remove a healthy server. No other fault starts meanwhile, because a pending removal
 /// and a lost disk could together cost the quorum.
 const REMOVAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-type Step = Result<(), Vec<String>>;
+type StepResult = Result<(), Vec<String>>;
 
 impl Nemesis {
     pub fn new(random: Random, net: &Arc<Net>, workload: &Arc<Workload>, nodes: &[FakeNode]) -> Self {
         let nodes = nodes.iter().map(|node| node.address.clone()).collect();
-        let (net, workload, copied) = (Arc::clone(net), Arc::clone(workload), Instant::now());
-        let next = copied + Duration::from_millis(500);
-        Self { random, net, workload, nodes, next, undo: Vec::new(), waits_for_vote: false, copied }
+        let (net, workload, last_image_at) = (Arc::clone(net), Arc::clone(workload), Instant::now());
+        let next_fault_at = last_image_at + Duration::from_millis(500);
+        Self {
+            random,
+            net,
+            workload,
+            nodes,
+            next_fault_at,
+            recoveries: Vec::new(),
+            crash_next_voter: false,
+            last_image_at,
+        }
     }
 
     fn log(&self, line: String) {
         self.net.trace.log(line);
     }
-    fn schedule_undo(&mut self, min_ms: u64, max_ms: u64, undo: Undo) {
-        self.undo.push((Instant::now() + self.random.millis(min_ms, max_ms), undo));
+    fn schedule_recovery(&mut self, min_ms: u64, max_ms: u64, recovery: Recovery) {
+        self.recoveries.push((Instant::now() + self.random.millis(min_ms, max_ms), recovery));
     }
 
     /// Crashes a server, and schedules its restart.
@@ -80,28 +89,28 @@ impl Nemesis {
         }
         self.log(format!("s{index} crashes"));
         hosts[index].crash();
-        self.schedule_undo(min_ms, max_ms, Undo::Restart(index));
+        self.schedule_recovery(min_ms, max_ms, Recovery::Restart(index));
     }
 
-    async fn restart(&mut self, hosts: &mut [Host], index: usize) -> Step {
+    async fn restart(&mut self, hosts: &mut [Host], index: usize) -> StepResult {
         if hosts[index].running.is_some() {
             return Ok(());
         }
         hosts[index].storage.full.store(false, Ordering::SeqCst);
-        hosts[index].storage.failing.store(false, Ordering::SeqCst);
+        hosts[index].storage.sync_fails.store(false, Ordering::SeqCst);
         if let Err(error) = hosts[index].start().await {
             return Err(vec![format!("s{index} does not start again: {error}")]);
         }
         self.log(format!("s{index} is up"));
-        let refused = hosts[index].running.as_ref().and_then(|running| running.raft.refused());
-        if hosts[index].lost && refused.is_none() {
+        let refusal = hosts[index].running.as_ref().and_then(|running| running.raft.exclusion_reason());
+        if hosts[index].log_lost && refusal.is_none() {
             return Err(vec![format!("s{index} has lost its log and still participates")]);
         }
         Ok(())
     }
 
     /// Empties the data directory of a server that lost its log.
-    async fn replace(&mut self, hosts: &mut [Host], index: usize) -> Step {
+    async fn replace_disk(&mut self, hosts: &mut [Host], index: usize) -> StepResult {
         self.log(format!("the operator gives s{index} an empty directory"));
         hosts[index].crash();
         hosts[index].replace_disk();
@@ -109,49 +118,49 @@ impl Nemesis {
     }
 
     /// Ends the faults that are due, and occasionally starts one.
-    pub async fn step(&mut self, hosts: &mut [Host]) -> Step {
+    pub async fn step(&mut self, hosts: &mut [Host]) -> StepResult {
         let now = Instant::now();
-        if now - self.copied > Duration::from_millis(300) {
-            self.copied = now;
-            hosts.iter_mut().for_each(Host::copy);
+        if now - self.last_image_at > Duration::from_millis(300) {
+            self.last_image_at = now;
+            hosts.iter_mut().for_each(Host::save_disk_image);
         }
         let mut due = Vec::new();
-        self.undo.retain_mut(|(at, undo)| {
-            let is_due = *at <= now;
+        self.recoveries.retain_mut(|(target, recovery)| {
+            let is_due = *target <= now;
             if is_due {
-                due.push(std::mem::replace(undo, Undo::Reconnect));
+                due.push(std::mem::replace(recovery, Recovery::Reconnect));
             }
             !is_due
         });
-        for undo in due {
-            match undo {
-                Undo::Restart(at) => self.restart(hosts, at).await?,
-                Undo::Replace(at) => self.replace(hosts, at).await?,
-                Undo::Move(at) => {
-                    hosts[at].change_address();
-                    self.log(format!("s{at} has moved to {}", hosts[at].address));
-                    self.restart(hosts, at).await?;
+        for recovery in due {
+            match recovery {
+                Recovery::Restart(target) => self.restart(hosts, target).await?,
+                Recovery::ReplaceDisk(target) => self.replace_disk(hosts, target).await?,
+                Recovery::ChangeAddress(target) => {
+                    hosts[target].change_address();
+                    self.log(format!("s{target} has moved to {}", hosts[target].address));
+                    self.restart(hosts, target).await?;
                 }
-                Undo::Disk(at) => {
-                    self.log(format!("the disk of s{at} has recovered"));
-                    hosts[at].storage.full.store(false, Ordering::SeqCst);
-                    hosts[at].storage.failing.store(false, Ordering::SeqCst);
+                Recovery::RepairDisk(target) => {
+                    self.log(format!("the disk of s{target} has recovered"));
+                    hosts[target].storage.full.store(false, Ordering::SeqCst);
+                    hosts[target].storage.sync_fails.store(false, Ordering::SeqCst);
                 }
-                Undo::Reconnect => {
+                Recovery::Reconnect => {
                     self.log("the network is healed".to_owned());
                     self.net.reconnect();
                 }
             }
         }
-        if self.waits_for_vote {
-            let voted = self.net.voted.lock().unwrap().take();
+        if self.crash_next_voter {
+            let voted = self.net.last_vote.lock().unwrap().take();
             if let Some((voter, candidate)) = voted {
-                self.waits_for_vote = false;
-                self.after_vote(hosts, &voter, &candidate);
+                self.crash_next_voter = false;
+                self.crash_voter(hosts, &voter, &candidate);
             }
         }
-        if now >= self.next {
-            self.next = now + self.random.millis(100, 1100);
+        if now >= self.next_fault_at {
+            self.next_fault_at = now + self.random.millis(100, 1100);
             self.inject(hosts).await;
         }
         Ok(())
@@ -161,21 +170,21 @@ impl Nemesis {
     fn force_election(&mut self, hosts: &[Host], target: usize) {
         self.log(format!("s{target} is isolated until another server gets a vote"));
         self.isolate(hosts, target);
-        *self.net.voted.lock().unwrap() = None;
-        self.waits_for_vote = true;
-        self.schedule_undo(800, 2500, Undo::Reconnect);
+        *self.net.last_vote.lock().unwrap() = None;
+        self.crash_next_voter = true;
+        self.schedule_recovery(800, 2500, Recovery::Reconnect);
     }
 
     /// Crashes the voter and isolates only its candidate. The voter must remember its vote when another candidate
     /// requests one.
-    fn after_vote(&mut self, hosts: &mut [Host], voter: &str, candidate: &str) {
+    fn crash_voter(&mut self, hosts: &mut [Host], voter: &str, candidate: &str) {
         let index_of = |address: &str| hosts.iter().position(|host| host.address == address);
         let (Some(voter), Some(candidate)) = (index_of(voter), index_of(candidate)) else { return };
         self.log(format!("s{voter} has voted for s{candidate}, which is cut off"));
         self.net.reconnect();
         self.isolate(hosts, candidate);
         self.crash(hosts, voter, 10, 60);
-        self.schedule_undo(1500, 3000, Undo::Reconnect);
+        self.schedule_recovery(1500, 3000, Recovery::Reconnect);
     }
 
     fn isolate(&self, hosts: &[Host], index: usize) {
@@ -186,27 +195,27 @@ impl Nemesis {
     }
 
     fn leader(hosts: &[Host]) -> Option<usize> {
-        hosts.iter().position(|host| host.running.as_ref().is_some_and(|running| running.server.leads()))
+        hosts.iter().position(|host| host.running.as_ref().is_some_and(|running| running.server.is_leader()))
     }
 
     async fn inject(&mut self, hosts: &mut [Host]) {
-        let any = self.random.below(hosts.len() as u64) as usize;
-        let target = if self.random.chance(500) { Self::leader(hosts).unwrap_or(any) } else { any };
+        let random_host = self.random.below(hosts.len() as u64) as usize;
+        let target = if self.random.chance(500) { Self::leader(hosts).unwrap_or(random_host) } else { random_host };
         if self.net.extra_faults.clocks && self.random.chance(250) {
-            return self.set_clock(&hosts[target]);
+            return self.skew_clock(&hosts[target]);
         }
         if self.net.extra_faults.servers && self.random.chance(300) {
-            return self.change_servers(hosts, target).await;
+            return self.change_membership(hosts, target).await;
         }
         // This mutant needs many votes, since few of them meet a second candidate in the same term.
         if self.net.mutant == Some(Mutant::VoteNotPersisted) && self.random.chance(700) {
-            return self.force_election(hosts, Self::leader(hosts).unwrap_or(any));
+            return self.force_election(hosts, Self::leader(hosts).unwrap_or(random_host));
         }
         match self.random.below(15) {
             0 | 1 => {
                 self.log(format!("s{target} is cut off"));
                 self.isolate(hosts, target);
-                self.schedule_undo(200, 2500, Undo::Reconnect);
+                self.schedule_recovery(200, 2500, Recovery::Reconnect);
             }
             2 => {
                 let side: Vec<bool> = hosts.iter().map(|_| self.random.chance(500)).collect();
@@ -216,7 +225,7 @@ impl Nemesis {
                         self.net.cut(&hosts[a].address, &hosts[b].address);
                     }
                 }
-                self.schedule_undo(200, 2500, Undo::Reconnect);
+                self.schedule_recovery(200, 2500, Recovery::Reconnect);
             }
             3 | 4 => {
                 let other = self.random.below(hosts.len() as u64) as usize;
@@ -228,7 +237,7 @@ impl Nemesis {
                         self.net.cut(&hosts[target].address, &host.address);
                     }
                 }
-                self.schedule_undo(200, 2500, Undo::Reconnect);
+                self.schedule_recovery(200, 2500, Recovery::Reconnect);
             }
             5 | 6 => self.crash(hosts, target, 10, 1500),
             7 => {
@@ -245,26 +254,26 @@ impl Nemesis {
             }
             9 => {
                 self.log(format!("the disk of s{target} fails to sync"));
-                hosts[target].storage.failing.store(true, Ordering::SeqCst);
-                self.schedule_undo(50, 1500, Undo::Disk(target));
+                hosts[target].storage.sync_fails.store(true, Ordering::SeqCst);
+                self.schedule_recovery(50, 1500, Recovery::RepairDisk(target));
             }
             10 => {
                 self.log(format!("the disk of s{target} is full"));
                 hosts[target].storage.full.store(true, Ordering::SeqCst);
-                self.schedule_undo(50, 1500, Undo::Disk(target));
+                self.schedule_recovery(50, 1500, Recovery::RepairDisk(target));
             }
             11 => {
                 // A slow disk is modelled as a slow server.
                 self.log(format!("s{target} is slow"));
                 self.net.slow(&hosts[target].address);
-                self.schedule_undo(200, 2000, Undo::Reconnect);
+                self.schedule_recovery(200, 2000, Recovery::Reconnect);
             }
             12 => {
                 self.log("messages are delayed, lost and duplicated".to_owned());
                 self.net.max_delay_ms.store(self.random.below(400), Ordering::SeqCst);
                 self.net.loss_rate.store(self.random.below(150), Ordering::SeqCst);
                 self.net.duplicate_rate.store(self.random.below(200), Ordering::SeqCst);
-                self.schedule_undo(300, 2500, Undo::Reconnect);
+                self.schedule_recovery(300, 2500, Recovery::Reconnect);
             }
             13 => {
                 let node = self.random.pick(&self.nodes).clone();
@@ -273,37 +282,38 @@ impl Nemesis {
                     self.net.cut(&node, &host.address);
                     self.net.cut(&host.address, &node);
                 }
-                self.schedule_undo(1000, 6000, Undo::Reconnect);
+                self.schedule_recovery(1000, 6000, Recovery::Reconnect);
             }
             _ => self.force_election(hosts, target),
         }
     }
 
     /// Offsets a host's wall clock, by up to a second or up to 50 hours.
-    fn set_clock(&self, host: &Host) {
-        let max_ms = [1000, 20_000, 3 * HOUR, 50 * HOUR][self.random.below(4) as usize];
+    fn skew_clock(&self, host: &Host) {
+        let max_ms = [1000, 20_000, 3 * HOUR_MS, 50 * HOUR_MS][self.random.below(4) as usize];
         let skew = self.random.below(2 * max_ms) as i64 - max_ms as i64;
         self.log(format!("the clock of s{} is off by {:.1} s", host.number, skew as f64 / 1e3));
-        host.skew.store(skew, Ordering::SeqCst);
+        host.skew_ms.store(skew, Ordering::SeqCst);
     }
 
     /// Whether all servers are reachable voters. Only then may one lose its disk or move, since a lost quorum could not
     /// recover.
     fn all_are_voters(hosts: &[Host]) -> bool {
         let Some(leader) = Self::leader(hosts).and_then(|index| hosts[index].running.as_ref()) else { return false };
-        let mut health = leader.raft.health();
-        health.retain(|peer| peer.voter && peer.last_contact.is_some_and(|since| since < RECENT_CONTACT));
-        let is_healthy = |host: &Host| !host.lost && health.iter().any(|peer| host.is(peer.id, &peer.server));
-        !leader.raft.configuration().changing && hosts.iter().filter(|host| host.incarnations > 0).all(is_healthy)
+        let mut health = leader.raft.peer_health();
+        health.retain(|peer| peer.voter && peer.last_contact.is_some_and(|age| age < RECENT_CONTACT));
+        let is_healthy =
+            |host: &Host| !host.log_lost && health.iter().any(|peer| host.has_identity(peer.id, &peer.server));
+        !leader.raft.configuration().is_joint && hosts.iter().filter(|host| host.incarnations > 0).all(is_healthy)
     }
 
     /// Makes a server join, leave, change address, or lose its disk.
-    async fn change_servers(&mut self, hosts: &mut [Host], target: usize) {
+    async fn change_membership(&mut self, hosts: &mut [Host], target: usize) {
         match self.random.below(6) {
             0 => {
-                if let Some(new) = hosts.iter().position(|host| host.incarnations == 0) {
-                    self.log(format!("s{new} is new"));
-                    self.schedule_undo(0, 100, Undo::Restart(new));
+                if let Some(unused_host) = hosts.iter().position(|host| host.incarnations == 0) {
+                    self.log(format!("s{unused_host} is new"));
+                    self.schedule_recovery(0, 100, Recovery::Restart(unused_host));
                 }
             }
             1 => self.crash(hosts, target, 2500, 5000),
@@ -317,34 +327,35 @@ impl Nemesis {
                 self.crash(hosts, target, 10, 500);
                 self.log(format!("the log of s{target} is lost"));
                 hosts[target].lose_log();
-                self.schedule_undo(700, 3000, Undo::Replace(target));
+                self.schedule_recovery(700, 3000, Recovery::ReplaceDisk(target));
             }
             4 => {
                 self.log(format!("s{target} begins to move"));
                 hosts[target].crash();
-                self.undo.retain(|(_, undo)| !matches!(undo, Undo::Restart(at) if *at == target));
-                self.schedule_undo(10, 3000, Undo::Move(target));
+                self.recoveries
+                    .retain(|(_, recovery)| !matches!(recovery, Recovery::Restart(index) if *index == target));
+                self.schedule_recovery(10, 3000, Recovery::ChangeAddress(target));
             }
             _ => {
                 if let Some(id) = hosts[target].id() {
-                    autopilot::remove(&self.workload, id, REMOVAL_TIMEOUT).await;
+                    autopilot::remove_server(&self.workload, id, REMOVAL_TIMEOUT).await;
                 }
             }
         }
     }
 
     /// Ends all faults.
-    pub async fn heal(&mut self, hosts: &mut [Host]) -> Step {
+    pub async fn heal(&mut self, hosts: &mut [Host]) -> StepResult {
         self.net.reconnect();
-        self.undo.clear();
+        self.recoveries.clear();
         for index in 0..hosts.len() {
             hosts[index].storage.full.store(false, Ordering::SeqCst);
-            hosts[index].storage.failing.store(false, Ordering::SeqCst);
+            hosts[index].storage.sync_fails.store(false, Ordering::SeqCst);
             if self.net.extra_faults.clocks {
-                hosts[index].skew.store(self.random.below(1000) as i64 - 500, Ordering::SeqCst);
+                hosts[index].skew_ms.store(self.random.below(1000) as i64 - 500, Ordering::SeqCst);
             }
-            if hosts[index].lost {
-                self.replace(hosts, index).await?;
+            if hosts[index].log_lost {
+                self.replace_disk(hosts, index).await?;
             }
             self.restart(hosts, index).await?;
         }

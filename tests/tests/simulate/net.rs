@@ -12,7 +12,7 @@ use std::time::Duration;
 use nomadd_model::{EvaluationId, Text};
 use nomadd_raft::{Peers, Server, ServerId};
 use nomadd_rpc::{
-    Connection, Dial, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationDoneRequest, Method,
+    Connection, Dial, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse, Method,
     NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, Peer, RpcError, Service, Tunnel, TunnelHello, Updates,
     decode, encode,
 };
@@ -35,7 +35,7 @@ const LATE_REDELIVERY_RATE: u64 = 50;
 pub struct Incarnation(Arc<AtomicBool>);
 
 impl Incarnation {
-    pub fn begin() -> Self {
+    pub fn start() -> Self {
         Self(Arc::new(AtomicBool::new(true)))
     }
     pub fn end(&self) {
@@ -47,28 +47,28 @@ impl Incarnation {
 }
 
 #[derive(Clone)]
-struct Listening {
+struct Listener {
     service: Arc<dyn Service>,
     incarnation: Incarnation,
 }
 
 /// A delivered evaluation, as the messages show it.
 #[derive(Clone, Debug)]
-struct Delivered {
+struct Delivery {
     job: (Text, Text),
     token: u64,
     worker: u64,
-    until: tokio::time::Instant,
+    expires_at: tokio::time::Instant,
 }
 
 /// The network of all hosts.
 pub struct Net {
-    listening: Mutex<BTreeMap<String, Listening>>,
+    listeners: Mutex<BTreeMap<String, Listener>>,
     cut: Mutex<BTreeSet<(String, String)>>,
     slow: Mutex<BTreeSet<String>>,
-    delivered: Mutex<BTreeMap<EvaluationId, Delivered>>,
+    deliveries: Mutex<BTreeMap<EvaluationId, Delivery>>,
     /// The newest token of each term.
-    tokens: Mutex<BTreeMap<u64, u64>>,
+    newest_tokens: Mutex<BTreeMap<u64, u64>>,
     replay_cache: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The ID and address that each server last announced, by name.
     pub pool: Mutex<BTreeMap<String, (ServerId, Server)>>,
@@ -79,13 +79,13 @@ pub struct Net {
     /// The longest delay, in ms.
     pub max_delay_ms: AtomicU64,
     /// The voter and the candidate of the first vote request that was answered since this was last cleared.
-    pub voted: Mutex<Option<(String, String)>>,
+    pub last_vote: Mutex<Option<(String, String)>>,
     pub random: Random,
     pub trace: Trace,
     pub extra_faults: ExtraFaults,
     pub mutant: Option<Mutant>,
     /// Mutants act only after the cluster has formed.
-    pub armed: AtomicBool,
+    pub mutant_armed: AtomicBool,
 }
 
 impl std::fmt::Debug for Net {
@@ -97,33 +97,33 @@ impl std::fmt::Debug for Net {
 impl Net {
     pub fn new(random: Random, trace: Trace, extra_faults: ExtraFaults, mutant: Option<Mutant>) -> Arc<Self> {
         Arc::new(Self {
-            listening: Mutex::default(),
+            listeners: Mutex::default(),
             cut: Mutex::default(),
             slow: Mutex::default(),
-            delivered: Mutex::default(),
-            tokens: Mutex::default(),
+            deliveries: Mutex::default(),
+            newest_tokens: Mutex::default(),
             replay_cache: Mutex::default(),
             pool: Mutex::default(),
             violations: Mutex::default(),
             loss_rate: AtomicU64::new(0),
             duplicate_rate: AtomicU64::new(0),
             max_delay_ms: AtomicU64::new(3),
-            voted: Mutex::default(),
+            last_vote: Mutex::default(),
             random,
             trace,
             extra_faults,
             mutant,
-            armed: AtomicBool::new(false),
+            mutant_armed: AtomicBool::new(false),
         })
     }
     pub fn listen(&self, address: &str, service: Arc<dyn Service>, incarnation: &Incarnation) {
-        self.listening
+        self.listeners
             .lock()
             .unwrap()
-            .insert(address.to_owned(), Listening { service, incarnation: incarnation.clone() });
+            .insert(address.to_owned(), Listener { service, incarnation: incarnation.clone() });
     }
     pub fn close(&self, address: &str) {
-        self.listening.lock().unwrap().remove(address);
+        self.listeners.lock().unwrap().remove(address);
     }
     pub fn cut(&self, from: &str, to: &str) {
         self.cut.lock().unwrap().insert((from.to_owned(), to.to_owned()));
@@ -143,10 +143,10 @@ impl Net {
     }
     /// Whether a server listens at an address and is reachable in both directions.
     pub fn is_reachable(&self, from: &str, to: &str) -> bool {
-        self.listening.lock().unwrap().contains_key(to) && !self.is_cut(from, to) && !self.is_cut(to, from)
+        self.listeners.lock().unwrap().contains_key(to) && !self.is_cut(from, to) && !self.is_cut(to, from)
     }
-    fn is(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant) && self.armed.load(Ordering::SeqCst)
+    fn is_mutant_active(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant) && self.mutant_armed.load(Ordering::SeqCst)
     }
     /// A link from one host to another, for one incarnation of the first.
     pub fn link(self: &Arc<Self>, from: &str, incarnation: &Incarnation, to: &str) -> Arc<Link> {
@@ -161,7 +161,7 @@ impl Net {
     /// Called when the leader of a term steps down or resumes. It then forgets outstanding evaluations and rejects
     /// their tokens.
     pub fn leadership_changed(&self, term: u64) {
-        self.delivered.lock().unwrap().retain(|_, delivery| delivery.token >> 40 != term);
+        self.deliveries.lock().unwrap().retain(|_, delivery| delivery.token >> 40 != term);
     }
 
     /// A worker that dequeues holds no evaluation, so the one that it had may be delivered to another.
@@ -170,14 +170,14 @@ impl Net {
             && let Ok(EvaluationDequeueRequest { worker, .. }) = decode(request)
             && worker != 0
         {
-            self.delivered.lock().unwrap().retain(|_, delivery| delivery.worker != worker);
+            self.deliveries.lock().unwrap().retain(|_, delivery| delivery.worker != worker);
         }
     }
 
     /// Tracks which worker holds which evaluation. Under uninterrupted leadership a job has at most one evaluation in
     /// flight. Tokens increase throughout a term, so a token from before an interruption is never reissued.
     fn observe_response(&self, method: Method, request: &[u8], response: &[u8]) {
-        let mut delivered = self.delivered.lock().unwrap();
+        let mut deliveries = self.deliveries.lock().unwrap();
         match method {
             Method::EvaluationDequeue => {
                 let Ok(EvaluationDequeueResponse { evaluation: Some(evaluation), token, .. }) = decode(response) else {
@@ -185,33 +185,35 @@ impl Net {
                 };
                 let now = tokio::time::Instant::now();
                 let (term, job) = (token >> 40, (evaluation.namespace.clone(), evaluation.job_id.clone()));
-                let newest = self.tokens.lock().unwrap().insert(term, token).unwrap_or(0);
+                let newest = self.newest_tokens.lock().unwrap().insert(term, token).unwrap_or(0);
                 if token <= newest {
                     let text = format!("token {token} was given after token {newest} of the same term");
                     self.violations.lock().unwrap().push(text);
                 }
-                let other = delivered
+                let conflicting = deliveries
                     .iter()
-                    .find(|(_, delivery)| delivery.job == job && delivery.token >> 40 == term && delivery.until > now)
+                    .find(|(_, delivery)| {
+                        delivery.job == job && delivery.token >> 40 == term && delivery.expires_at > now
+                    })
                     .map(|(id, delivery)| (*id, delivery.token));
-                if let Some((other, delivery)) = other {
+                if let Some((conflicting, delivery)) = conflicting {
                     self.violations.lock().unwrap().push(format!(
                         "two evaluations of job {} are in flight: {} with token {delivery} and {} with token {token}",
                         job.1,
-                        other.short(),
+                        conflicting.short(),
                         evaluation.id.short()
                     ));
                 }
                 // Shorter than the broker's nack timeout.
-                let until = now + Duration::from_secs(8);
+                let expires_at = now + Duration::from_secs(8);
                 let worker = decode(request).map_or(0, |request: EvaluationDequeueRequest| request.worker);
-                delivered.insert(evaluation.id, Delivered { job, token, worker, until });
+                deliveries.insert(evaluation.id, Delivery { job, token, worker, expires_at });
             }
-            Method::EvaluationAcknowledge | Method::EvaluationRefuse => {
-                if let Ok(EvaluationDoneRequest { id, token }) = decode(request)
-                    && delivered.get(&id).is_some_and(|delivery| delivery.token == token)
+            Method::EvaluationAck | Method::EvaluationNack => {
+                if let Ok(EvaluationAckRequest { id, token }) = decode(request)
+                    && deliveries.get(&id).is_some_and(|delivery| delivery.token == token)
                 {
-                    delivered.remove(&id);
+                    deliveries.remove(&id);
                 }
             }
             _ => {}
@@ -227,7 +229,7 @@ pub struct HostDialer {
     pub incarnation: Incarnation,
 }
 impl Peers for HostDialer {
-    fn to(&self, server: &Server, _: bool) -> Arc<dyn Connection> {
+    fn connection(&self, server: &Server, _: bool) -> Arc<dyn Connection> {
         self.net.link(&self.address, &self.incarnation, &server.address)
     }
 }
@@ -255,14 +257,15 @@ impl Link {
 
 /// The wire form of a follower's response to an append.
 #[derive(Serialize)]
-enum Reply {
-    Yes(&'static str),
+enum AppendResponse {
+    #[serde(rename = "Yes")]
+    Success(&'static str),
 }
 
 impl Link {
     async fn time_out(&self) -> RpcError {
         tokio::time::sleep(CALL_TIMEOUT).await;
-        RpcError::Silent { address: self.to.clone() }
+        RpcError::Unresponsive { address: self.to.clone() }
     }
     /// Delays a message, and returns whether it arrives.
     async fn deliver(&self, from: &str, to: &str) -> bool {
@@ -278,27 +281,27 @@ impl Link {
         tokio::time::sleep(Duration::from_micros(delay)).await;
         !lost && !net.is_cut(from, to)
     }
-    fn find_listener(&self) -> Result<Listening, RpcError> {
-        let found = self.net.listening.lock().unwrap().get(&self.to).cloned();
+    fn find_listener(&self) -> Result<Listener, RpcError> {
+        let found = self.net.listeners.lock().unwrap().get(&self.to).cloned();
         found.ok_or_else(|| RpcError::ConnectionRefused { address: self.to.clone() })
     }
 
     /// Applies the mutant to a request in transit, which yields a changed request or an immediate response.
     fn mutate(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, Vec<u8>> {
         let net = &self.net;
-        let hit = || net.random.chance(200);
-        match (net.mutant.filter(|mutant| net.is(*mutant)), method) {
-            (Some(Mutant::AppendUnwritten), Method::RaftAppend) if tamper::has_entries(&request) && hit() => {
-                Err(encode(&Reply::Yes("Done")).unwrap())
+        let should_mutate = || net.random.chance(200);
+        match (net.mutant.filter(|mutant| net.is_mutant_active(*mutant)), method) {
+            (Some(Mutant::AppendUnwritten), Method::RaftAppend) if tamper::has_entries(&request) && should_mutate() => {
+                Err(encode(&AppendResponse::Success("Done")).unwrap())
             }
             (
                 Some(mutant @ (Mutant::ClockInApply | Mutant::SkippedEntry | Mutant::AppliedTwice)),
                 Method::RaftAppend,
             ) => {
                 let clock = 1_900_000_000_000_000_000 + net.random.below(1 << 40) as i64;
-                Ok(tamper::append(&request, mutant, clock, hit))
+                Ok(tamper::alter_append(&request, mutant, clock, should_mutate))
             }
-            (Some(Mutant::DroppedStatus), Method::NodeUpdateAllocations) if hit() => {
+            (Some(Mutant::DroppedStatus), Method::NodeUpdateAllocations) if should_mutate() => {
                 Err(encode(&NodeAllocationUpdateResponse { index: 1, ..Default::default() }).unwrap())
             }
             _ => Ok(request),
@@ -310,28 +313,29 @@ impl Link {
         let (net, from, delay) = (Arc::clone(&self.net), self.from.clone(), self.net.random.millis(0, 3000));
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
-            let all: Vec<Listening> = net.listening.lock().unwrap().values().cloned().collect();
-            if !all.is_empty() {
-                let listener = net.random.pick(&all).clone();
-                let _answer = listener.service.call(&Peer::in_process(), Method::NodeUpdateAllocations, &request).await;
-                net.trace.note(format!("{from} again").as_bytes());
+            let listeners: Vec<Listener> = net.listeners.lock().unwrap().values().cloned().collect();
+            if !listeners.is_empty() {
+                let listener = net.random.pick(&listeners).clone();
+                let _response =
+                    listener.service.call(&Peer::in_process(), Method::NodeUpdateAllocations, &request).await;
+                net.trace.hash_bytes(format!("{from} again").as_bytes());
             }
         });
     }
 
-    async fn serve(net: Arc<Net>, listener: Listening, from: String, method: Method, request: Vec<u8>) -> CallResult {
+    async fn serve(net: Arc<Net>, listener: Listener, from: String, method: Method, request: Vec<u8>) -> CallResult {
         let peer = Peer::in_process();
         net.observe_request(method, &request);
         let response = listener.service.call(&peer, method, &request).await;
         if let Ok(response) = &response {
             net.observe_response(method, &request, response);
-            if method == Method::NodeUpdateAllocations && net.is(Mutant::ReorderedStatus) {
-                let before = net.replay_cache.lock().unwrap().insert(from.clone(), request.clone());
-                if let Some(before) =
-                    before.filter(|before| share_allocation(before, &request) && net.random.chance(300))
+            if method == Method::NodeUpdateAllocations && net.is_mutant_active(Mutant::ReorderedStatus) {
+                let previous = net.replay_cache.lock().unwrap().insert(from.clone(), request.clone());
+                if let Some(previous) =
+                    previous.filter(|previous| updates_overlap(previous, &request) && net.random.chance(300))
                 {
-                    let unnumbered = NodeAllocationUpdateRequest { number: 0, ..decode(&before).unwrap() };
-                    let _answer = listener.service.call(&peer, method, &encode(&unnumbered).unwrap()).await;
+                    let unnumbered = NodeAllocationUpdateRequest { sequence: 0, ..decode(&previous).unwrap() };
+                    let _response = listener.service.call(&peer, method, &encode(&unnumbered).unwrap()).await;
                 }
             }
         }
@@ -342,7 +346,7 @@ impl Link {
 type CallResult = Result<Vec<u8>, RpcError>;
 
 /// Whether both updates concern the same allocation.
-fn share_allocation(before: &[u8], after: &[u8]) -> bool {
+fn updates_overlap(before: &[u8], after: &[u8]) -> bool {
     let ids = |bytes: &[u8]| {
         let request = decode::<NodeAllocationUpdateRequest>(bytes).unwrap_or_default();
         request.updates.into_iter().map(|update| update.id).collect::<BTreeSet<_>>()
@@ -351,7 +355,7 @@ fn share_allocation(before: &[u8], after: &[u8]) -> bool {
 }
 
 /// Whether a method may be delivered twice, as after a lost response.
-const fn may_repeat(method: Method) -> bool {
+const fn is_idempotent(method: Method) -> bool {
     matches!(
         method,
         Method::RaftAppend
@@ -377,44 +381,44 @@ impl Connection for Link {
             return Err(self.time_out().await);
         }
         let listener = self.find_listener()?;
-        net.trace.note(format!("{}>{} {method:?} {}", self.from, self.to, size(&request)).as_bytes());
+        net.trace.hash_bytes(format!("{}>{} {method:?} {}", self.from, self.to, size(&request)).as_bytes());
         let request = match self.mutate(method, request) {
             Ok(request) => request,
             Err(response) => return Ok(response),
         };
-        if net.is(Mutant::DuplicateEvaluation) && method == Method::EvaluationDequeue {
-            let before = net.replay_cache.lock().unwrap().remove(&self.to);
-            if let Some(before) = before {
-                net.observe_response(method, &request, &before);
-                return Ok(before);
+        if net.is_mutant_active(Mutant::DuplicateEvaluation) && method == Method::EvaluationDequeue {
+            let cached = net.replay_cache.lock().unwrap().remove(&self.to);
+            if let Some(cached) = cached {
+                net.observe_response(method, &request, &cached);
+                return Ok(cached);
             }
         }
         let incarnation = listener.incarnation.clone();
-        let mut twice = may_repeat(method) && net.random.chance(net.duplicate_rate.load(Ordering::SeqCst));
-        if method == Method::NodeUpdateAllocations && (twice || net.random.chance(LATE_REDELIVERY_RATE)) {
-            twice = false;
+        let mut duplicate = is_idempotent(method) && net.random.chance(net.duplicate_rate.load(Ordering::SeqCst));
+        if method == Method::NodeUpdateAllocations && (duplicate || net.random.chance(LATE_REDELIVERY_RATE)) {
+            duplicate = false;
             self.redeliver_late(request.clone());
         }
-        let serve = |listener: Listening| {
+        let serve = |listener: Listener| {
             tokio::spawn(Self::serve(Arc::clone(net), listener, self.from.clone(), method, request.clone()))
         };
         let pending_response = serve(listener.clone());
-        if twice {
+        if duplicate {
             drop(serve(listener));
         }
         let pending_response = pending_response.await;
         if !incarnation.is_alive() || !self.deliver(&self.to, &self.from).await || !self.incarnation.is_alive() {
             return Err(self.time_out().await);
         }
-        let response =
-            pending_response.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "it ended".into() })??;
-        net.trace.note(format!("{}<{} {method:?} {}", self.from, self.to, size(&response)).as_bytes());
+        let response = pending_response
+            .map_err(|_| RpcError::ConnectionLost { address: self.to.clone(), reason: "it ended".into() })??;
+        net.trace.hash_bytes(format!("{}<{} {method:?} {}", self.from, self.to, size(&response)).as_bytes());
         match method {
-            Method::EvaluationDequeue if net.is(Mutant::DuplicateEvaluation) && response.len() > 40 => {
+            Method::EvaluationDequeue if net.is_mutant_active(Mutant::DuplicateEvaluation) && response.len() > 40 => {
                 net.replay_cache.lock().unwrap().insert(self.to.clone(), response.clone());
             }
-            Method::RaftVote if net.voted.lock().unwrap().is_none() => {
-                *net.voted.lock().unwrap() = Some((self.to.clone(), self.from.clone()));
+            Method::RaftVote if net.last_vote.lock().unwrap().is_none() => {
+                *net.last_vote.lock().unwrap() = Some((self.to.clone(), self.from.clone()));
             }
             _ => {}
         }

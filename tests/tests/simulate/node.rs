@@ -23,7 +23,7 @@ use super::rollout;
 
 /// The memory of every node. The jobs that compete for it request multiples of 100, so the small ones never displace
 /// them.
-pub const MEMORY: i64 = 1090;
+pub const MEMORY_MB: i64 = 1090;
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The sequence number and status of a node's latest report on each allocation.
@@ -43,16 +43,16 @@ pub struct FakeNode {
 #[derive(Default)]
 struct Inner {
     /// Every allocation as the servers last sent it.
-    known: BTreeMap<AllocationId, KnownAllocation>,
+    known_allocations: BTreeMap<AllocationId, KnownAllocation>,
     deployments: BTreeMap<AllocationId, DeploymentId>,
-    reported: Reports,
-    reports: u64,
+    latest_reports: Reports,
+    report_count: u64,
     queue: VecDeque<AllocationUpdate>,
     /// Whether allocations fail at random.
     failing: bool,
-    sent: u64,
+    batches_sent: u64,
     /// The number of the newest batch.
-    number: u64,
+    batch_number: u64,
 }
 
 pub fn node_spec(number: u8) -> Node {
@@ -65,7 +65,7 @@ pub fn node_spec(number: u8) -> Node {
         ..Node::default()
     };
     node.node_resources.cpu.cpu_shares = 4000;
-    node.node_resources.memory.memory_mb = MEMORY;
+    node.node_resources.memory.memory_mb = MEMORY_MB;
     node.node_resources.disk.disk_mb = 100_000;
     node.node_resources.min_dynamic_port = 20_000;
     node.node_resources.max_dynamic_port = 20_010;
@@ -100,22 +100,22 @@ impl FakeNode {
         };
         tokio::spawn(node.clone().send_heartbeats(number));
         tokio::spawn(node.clone().watch_allocations());
-        tokio::spawn(node.clone().report());
+        tokio::spawn(node.clone().send_reports());
         node
     }
     /// Sets whether allocations fail at random.
-    pub fn fail(&self, failing: bool) {
+    pub fn set_failing(&self, failing: bool) {
         self.inner.lock().unwrap().failing = failing;
     }
     /// The latest report on each allocation, and the number of unacknowledged reports.
-    pub fn reported(&self) -> (Reports, usize) {
+    pub fn report_status(&self) -> (Reports, usize) {
         let inner = self.inner.lock().unwrap();
-        (inner.reported.clone(), inner.queue.len())
+        (inner.latest_reports.clone(), inner.queue.len())
     }
 
-    fn server(&self) -> Arc<Link> {
-        let all: Vec<Server> = self.net.pool.lock().unwrap().values().map(|(_, server)| server.clone()).collect();
-        self.net.link(&self.address, &Incarnation::begin(), &self.net.random.pick(&all).address)
+    fn pick_server(&self) -> Arc<Link> {
+        let servers: Vec<Server> = self.net.pool.lock().unwrap().values().map(|(_, server)| server.clone()).collect();
+        self.net.link(&self.address, &Incarnation::start(), &self.net.random.pick(&servers).address)
     }
     async fn call_server<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
         &self,
@@ -128,13 +128,13 @@ impl FakeNode {
 
     async fn send_heartbeats(self, number: u8) {
         let mut registered = false;
-        let mut server = self.server();
+        let mut server = self.pick_server();
         loop {
             let response = if registered {
                 let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Ready };
                 self.call_server::<_, NodeHeartbeatResponse>(&server, Method::NodeHeartbeat, &request)
                     .await
-                    .map(|response| registered = !response.unknown)
+                    .map(|response| registered = !response.node_unknown)
             } else {
                 let request = NodeRegisterRequest { node: node_spec(number), secret: self.secret };
                 self.call_server::<_, NodeRegisterResponse>(&server, Method::NodeRegister, &request)
@@ -144,7 +144,7 @@ impl FakeNode {
             let interval = match response {
                 Ok(()) => Duration::from_millis(700),
                 Err(_) => {
-                    server = self.server();
+                    server = self.pick_server();
                     Duration::from_millis(100)
                 }
             };
@@ -153,72 +153,83 @@ impl FakeNode {
     }
 
     /// The allocation versions that this node has, which servers need not send again.
-    fn known(&self) -> Vec<KnownAllocation> {
+    fn known_allocations(&self) -> Vec<KnownAllocation> {
         let inner = self.inner.lock().unwrap();
-        let mut known: Vec<_> = inner.known.values().cloned().collect();
-        for one in &mut known {
-            one.client_status = inner.reported.get(&one.id).map_or(one.client_status, |(_, status)| *status);
+        let mut known: Vec<_> = inner.known_allocations.values().cloned().collect();
+        for allocation in &mut known {
+            allocation.client_status =
+                inner.latest_reports.get(&allocation.id).map_or(allocation.client_status, |(_, status)| *status);
         }
         known
     }
 
     async fn watch_allocations(self) {
         loop {
-            let (node_id, secret, known) = (self.id, self.secret, self.known());
-            let request = NodeAllocationsRequest { node_id, secret, lean: false, address: "".into(), known };
+            let (node_id, secret, known_allocations) = (self.id, self.secret, self.known_allocations());
+            let request = NodeAllocationsRequest {
+                node_id,
+                secret,
+                deduplicate_jobs: false,
+                address: "".into(),
+                known_allocations,
+            };
             let subscription = tokio::time::timeout(RPC_TIMEOUT, async {
-                self.server().subscribe_to(Method::NodeAllocations, encode(&request).unwrap()).await
+                self.pick_server().subscribe_to(Method::NodeAllocations, encode(&request).unwrap()).await
             });
             let Ok(Ok(mut stream)) = subscription.await else {
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 continue;
             };
             while let Some(Ok(message)) = stream.next::<NodeAllocations>().await {
-                self.take(message);
+                self.apply_assignments(message);
             }
         }
     }
 
-    fn take(&self, message: NodeAllocations) {
+    fn apply_assignments(&self, message: NodeAllocations) {
         for assigned in message.changed {
             let alloc = assigned.allocation;
-            let (known, joined) = {
+            let (last_status, joined_deployment) = {
                 let mut inner = self.inner.lock().unwrap();
-                let before = inner.deployments.insert(alloc.id, alloc.deployment_id);
-                let joined = alloc.job_id == rollout::JOB && before.is_some_and(|before| before != alloc.deployment_id);
-                inner.known.insert(alloc.id, KnownAllocation::of(&alloc, alloc.client_status));
-                (inner.reported.get(&alloc.id).map(|(_, status)| *status), joined)
+                let previous = inner.deployments.insert(alloc.id, alloc.deployment_id);
+                let joined_deployment =
+                    alloc.job_id == rollout::JOB && previous.is_some_and(|previous| previous != alloc.deployment_id);
+                inner.known_allocations.insert(alloc.id, KnownAllocation::new(&alloc, alloc.client_status));
+                (inner.latest_reports.get(&alloc.id).map(|(_, status)| *status), joined_deployment)
             };
-            let wanted = alloc.desired_status == DesiredStatus::Run;
-            match known {
+            let should_run = alloc.desired_status == DesiredStatus::Run;
+            match last_status {
                 None if alloc.client_status.is_terminal() => {}
-                None if wanted => {
+                None if should_run => {
                     self.queue_report(alloc.id, ClientStatus::Pending);
                     let node = self.clone();
                     tokio::spawn(async move {
                         tokio::time::sleep(node.net.random.millis(5, 60)).await;
-                        node.advance(alloc.id, ClientStatus::Running);
+                        node.report_unless_terminal(alloc.id, ClientStatus::Running);
                         let failing = node.inner.lock().unwrap().failing;
                         if failing && node.net.random.chance(100) {
                             tokio::time::sleep(node.net.random.millis(5, 2000)).await;
-                            node.advance(alloc.id, ClientStatus::Failed);
+                            node.report_unless_terminal(alloc.id, ClientStatus::Failed);
                         } else if alloc.job_id.contains('/') {
                             // Only the children of other jobs are batch work.
                             tokio::time::sleep(node.net.random.millis(5, 300)).await;
-                            node.advance(alloc.id, ClientStatus::Complete);
+                            node.report_unless_terminal(alloc.id, ClientStatus::Complete);
                         }
                     });
                 }
                 // An in-place update needs a new health report.
-                Some(ClientStatus::Running) if wanted && joined => self.queue_report(alloc.id, ClientStatus::Running),
-                Some(status) if wanted || status.is_terminal() => {}
+                Some(ClientStatus::Running) if should_run && joined_deployment => {
+                    self.queue_report(alloc.id, ClientStatus::Running)
+                }
+                Some(status) if should_run || status.is_terminal() => {}
                 _ => self.queue_report(alloc.id, ClientStatus::Complete),
             }
         }
     }
 
-    fn advance(&self, id: AllocationId, status: ClientStatus) {
-        let is_terminal = self.inner.lock().unwrap().reported.get(&id).is_some_and(|(_, status)| status.is_terminal());
+    fn report_unless_terminal(&self, id: AllocationId, status: ClientStatus) {
+        let is_terminal =
+            self.inner.lock().unwrap().latest_reports.get(&id).is_some_and(|(_, status)| status.is_terminal());
         if !is_terminal {
             self.queue_report(id, status);
         }
@@ -226,11 +237,11 @@ impl FakeNode {
 
     fn queue_report(&self, id: AllocationId, status: ClientStatus) {
         let mut inner = self.inner.lock().unwrap();
-        inner.reports += 1;
-        let number = inner.reports;
-        inner.reported.insert(id, (number, status));
-        let dead = status.is_terminal();
-        let state = if dead { TaskStatus::Dead } else { TaskStatus::Running };
+        inner.report_count += 1;
+        let number = inner.report_count;
+        inner.latest_reports.insert(id, (number, status));
+        let is_terminal = status.is_terminal();
+        let state = if is_terminal { TaskStatus::Dead } else { TaskStatus::Running };
         let failed = status == ClientStatus::Failed;
         let state = TaskState { state, failed, ..TaskState::default() };
         let healthy = (status == ClientStatus::Running)
@@ -247,7 +258,7 @@ impl FakeNode {
     }
 
     /// Sends queued reports one batch at a time, waiting for each batch's acknowledgement.
-    async fn report(self) {
+    async fn send_reports(self) {
         loop {
             let updates: Vec<_> = self.inner.lock().unwrap().queue.iter().take(8).cloned().collect();
             if updates.is_empty() {
@@ -256,22 +267,22 @@ impl FakeNode {
             }
             let count = updates.len();
             let (node_id, secret, method) = (self.id, self.secret, Method::NodeUpdateAllocations);
-            let mut request = NodeAllocationUpdateRequest { node_id, secret, updates, number: 0 };
+            let mut request = NodeAllocationUpdateRequest { node_id, secret, updates, sequence: 0 };
             loop {
-                request.number = {
+                request.sequence = {
                     let mut inner = self.inner.lock().unwrap();
-                    inner.number += 1;
-                    inner.number
+                    inner.batch_number += 1;
+                    inner.batch_number
                 };
-                let server = self.server();
+                let server = self.pick_server();
                 match self.call_server::<_, NodeAllocationUpdateResponse>(&server, method, &request).await {
-                    Ok(response) if response.reported <= request.number => break,
+                    Ok(response) if response.last_sequence <= request.sequence => break,
                     _ => tokio::time::sleep(Duration::from_millis(50)).await,
                 }
             }
             let mut inner = self.inner.lock().unwrap();
             inner.queue.drain(..count);
-            inner.sent += 1;
+            inner.batches_sent += 1;
         }
     }
 }

@@ -36,7 +36,7 @@ impl Random {
 pub struct Trace(Arc<Mutex<(Vec<String>, u64)>>, tokio::time::Instant, bool);
 
 impl Trace {
-    pub fn begin() -> Self {
+    pub fn start() -> Self {
         Self(
             Arc::new(Mutex::new((Vec::new(), 0xcbf2_9ce4_8422_2325))),
             tokio::time::Instant::now(),
@@ -47,21 +47,21 @@ impl Trace {
         self.1
     }
     /// Adds bytes to the hash only.
-    pub fn note(&self, bytes: &[u8]) {
+    pub fn hash_bytes(&self, bytes: &[u8]) {
         let micros = self.1.elapsed().as_micros() as u64;
-        let at = micros.to_le_bytes();
+        let timestamp = micros.to_le_bytes();
         let mut inner = self.0.lock().unwrap();
         if self.2 {
             inner.0.push(format!("{:>10.3} ms  . {}", micros as f64 / 1e3, String::from_utf8_lossy(bytes)));
         }
-        for byte in at.iter().chain(bytes) {
+        for byte in timestamp.iter().chain(bytes) {
             inner.1 = (inner.1 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }
     pub fn log(&self, line: String) {
-        self.note(line.as_bytes());
-        let at = self.1.elapsed().as_micros();
-        self.0.lock().unwrap().0.push(format!("{:>10.3} ms  {line}", at as f64 / 1e3));
+        self.hash_bytes(line.as_bytes());
+        let micros = self.1.elapsed().as_micros();
+        self.0.lock().unwrap().0.push(format!("{:>10.3} ms  {line}", micros as f64 / 1e3));
     }
     pub fn hash(&self) -> u64 {
         self.0.lock().unwrap().1

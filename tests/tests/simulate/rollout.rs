@@ -12,7 +12,7 @@ use nomadd_model::{Allocation, ClientStatus, DeploymentId, DeploymentStatus, Job
 use nomadd_scheduler::reconcile::canary::is_canary;
 use nomadd_scheduler::reconcile::classify::{is_healthy, is_terminal};
 use nomadd_scheduler::reconcile::reason;
-use nomadd_server::deployments::{self, Progress};
+use nomadd_server::deployments::{self, PauseAction};
 use nomadd_server::{Caller, jobs};
 use nomadd_state::State;
 use serde_json::{Value, json};
@@ -24,9 +24,9 @@ pub const JOB: &str = "roll";
 const COUNT: usize = 3;
 const MAX_PARALLEL: usize = 1;
 
-fn job(mark: u64, auto_promote: bool) -> Value {
+fn job(marker: u64, auto_promote: bool) -> Value {
     json!({
-        "ID": JOB, "Type": "service", "Meta": { "mark": mark.to_string() },
+        "ID": JOB, "Type": "service", "Meta": { "mark": marker.to_string() },
         "TaskGroups": [{
             "Name": "g", "Count": COUNT,
             "Update": { "MaxParallel": MAX_PARALLEL, "Canary": 1, "AutoRevert": true, "AutoPromote": auto_promote },
@@ -37,22 +37,22 @@ fn job(mark: u64, auto_promote: bool) -> Value {
 }
 
 /// Changes the job and its deployments until the faults end.
-pub async fn operate(workload: Arc<Workload>, random: Random) {
-    let (caller, mut mark) = (&Caller::anonymous(), 0);
-    while !workload.stopped() {
+pub async fn run_operator(workload: Arc<Workload>, random: Random) {
+    let (caller, mut marker) = (&Caller::anonymous(), 0);
+    while !workload.is_stopped() {
         tokio::time::sleep(random.millis(100, 500)).await;
         let Some(state) = workload.state() else { continue };
         let active = state.latest_deployment("default", JOB).filter(|found| found.status.is_active());
         let version = state.job("default", JOB).map_or(0, |job| job.version);
-        let (counter, done) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
+        let (counter, succeeded) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
             (Some((id, DeploymentStatus::Paused)), 0..=6) => {
-                ("resumptions", set_progress(&workload, id, Progress::Resume).await)
+                ("resumptions", set_progress(&workload, id, PauseAction::Resume).await)
             }
             (Some((id, _)), 0..=5) => (
                 "promotions",
                 workload.call(async |server| deployments::promote(&server, caller, id, None).await).await.is_some(),
             ),
-            (Some((id, _)), 6) => ("pauses", set_progress(&workload, id, Progress::Pause).await),
+            (Some((id, _)), 6) => ("pauses", set_progress(&workload, id, PauseAction::Pause).await),
             (Some((id, _)), 7) => (
                 "failed deployments",
                 workload.call(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
@@ -63,20 +63,20 @@ pub async fn operate(workload: Arc<Workload>, random: Random) {
                 ("reverts", workload.call(async |server| jobs::revert(&server, caller, request).await).await.is_some())
             }
             _ => {
-                mark += 1;
-                ("versions", workload.register(job(mark, random.chance(300))).await)
+                marker += 1;
+                ("versions", workload.register(job(marker, random.chance(300))).await)
             }
         };
-        if done {
-            workload.count(counter);
+        if succeeded {
+            workload.increment(counter);
             workload.trace.log(format!("the operator of {JOB} made a change ({counter}) at version {version}"));
         }
     }
 }
 
-async fn set_progress(workload: &Workload, id: DeploymentId, progress: Progress) -> bool {
+async fn set_progress(workload: &Workload, id: DeploymentId, progress: PauseAction) -> bool {
     workload
-        .call(async |server| deployments::set_progress(&server, &Caller::anonymous(), id, progress).await)
+        .call(async |server| deployments::set_paused(&server, &Caller::anonymous(), id, progress).await)
         .await
         .is_some()
 }
@@ -94,23 +94,24 @@ pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
 
 /// The violations of the rollout invariants in a state.
 pub fn check(state: &State) -> Vec<String> {
-    let updated = |alloc: &&Allocation| {
+    let updated_predecessor = |alloc: &&Allocation| {
         let previous = state.allocation(alloc.previous_allocation).map(AsRef::as_ref);
         previous.filter(|previous| previous.desired_description == reason::UPDATING)
     };
     let (mut violations, mut unavailable) = (Vec::new(), Vec::new());
     for alloc in state.allocations_by_job("default", JOB).map(AsRef::as_ref).filter(|alloc| !is_terminal(alloc)) {
         let group_state = state.deployment(alloc.deployment_id).and_then(|found| found.task_groups.get("g"));
-        if updated(&alloc).is_some()
+        if updated_predecessor(&alloc).is_some()
             && group_state.is_some_and(|group_state| group_state.desired_canaries > 0 && !group_state.promoted)
             && alloc.create_index == alloc.alloc_modify_index
         {
             violations.push(format!("{} was updated before its deployment was promoted", alloc.name));
         }
-        let mut replaced = std::iter::successors(updated(&alloc), updated);
-        let served = |previous: &Allocation| is_healthy(previous) && previous.client_status != ClientStatus::Failed;
+        let mut predecessors = std::iter::successors(updated_predecessor(&alloc), updated_predecessor);
+        let was_serving =
+            |previous: &Allocation| is_healthy(previous) && previous.client_status != ClientStatus::Failed;
         if alloc.client_status == ClientStatus::Pending
-            && replaced.find(|previous| is_healthy(previous)).is_some_and(served)
+            && predecessors.find(|previous| is_healthy(previous)).is_some_and(was_serving)
         {
             unavailable.push(&alloc.name);
         }
@@ -122,16 +123,16 @@ pub fn check(state: &State) -> Vec<String> {
 }
 
 /// The conditions not yet met after healing: the last version is rolled out, and no canary or old allocation is left.
-pub fn missing(state: &State) -> Vec<String> {
+pub fn unmet_conditions(state: &State) -> Vec<String> {
     let Some(job) = state.job("default", JOB) else { return Vec::new() };
     let deployment = state.latest_deployment("default", JOB);
     let live: Vec<_> = state.allocations_by_job("default", JOB).filter(|alloc| !is_terminal(alloc)).collect();
-    let up_to_date = live
-        .iter()
-        .filter(|alloc| alloc.is_of(job) && alloc.client_status == ClientStatus::Running && !is_canary(alloc));
+    let up_to_date = live.iter().filter(|alloc| {
+        alloc.belongs_to_job_version(job) && alloc.client_status == ClientStatus::Running && !is_canary(alloc)
+    });
     let names: BTreeSet<_> = up_to_date.map(|alloc| &alloc.name).collect();
-    let has_succeeded =
-        deployment.is_some_and(|found| found.is_of(job) && found.status == DeploymentStatus::Successful);
+    let has_succeeded = deployment
+        .is_some_and(|found| found.belongs_to_job_version(job) && found.status == DeploymentStatus::Successful);
     if has_succeeded && names.len() == COUNT && live.len() == COUNT {
         return Vec::new();
     }

@@ -35,7 +35,7 @@ pub struct Outcome {
 const FAULT_DURATION: Duration = Duration::from_secs(10);
 /// How long the cluster may take to converge afterwards.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
-const STEP: Duration = Duration::from_millis(5);
+const STEP_INTERVAL: Duration = Duration::from_millis(5);
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
@@ -66,7 +66,7 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Outcome {
 }
 
 async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
-    let trace = Trace::begin();
+    let trace = Trace::start();
     let random = Random::new(seed, 1);
     let count = [3, 3, 4, 5][random.below(4) as usize];
     let (servers, clocks) = (random.chance(400), random.chance(400));
@@ -77,19 +77,19 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     };
     let net = Net::new(Random::new(seed, 2), trace.clone(), extra_faults, mutant);
     // One server joins later.
-    let all = count + usize::from(extra_faults.servers);
+    let host_count = count + usize::from(extra_faults.servers);
     let mut hosts: Vec<Host> =
-        (0..all).map(|number| Host::new(number, &net, Random::new(seed, 10 + number as u64))).collect();
+        (0..host_count).map(|number| Host::new(number, &net, Random::new(seed, 10 + number as u64))).collect();
     let mut invariants = Invariants::new(extra_faults);
     let workload = Arc::new(Workload {
         running: Mutex::default(),
         history: Mutex::default(),
-        acknowledged: Mutex::default(),
-        marks: Mutex::default(),
+        acknowledged_namespaces: Mutex::default(),
+        markers: Mutex::default(),
         dispatched: Mutex::default(),
         violations: Mutex::default(),
         stop: false.into(),
-        nodes: 4,
+        node_count: 4,
         mutant,
         random: Random::new(seed, 3),
         trace: trace.clone(),
@@ -97,57 +97,57 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     });
     let mut nodes = Vec::new();
     let violations = async {
-        begin(&mut hosts[..count], &trace).await?;
-        publish(&hosts, &workload);
-        nodes.extend((0..workload.nodes as u8).map(|number| FakeNode::start(number, &net)));
-        ready(&hosts).await?;
-        net.armed.store(true, Ordering::SeqCst);
-        nodes.iter().for_each(|node| node.fail(true));
+        bootstrap_cluster(&mut hosts[..count], &trace).await?;
+        publish_servers(&hosts, &workload);
+        nodes.extend((0..workload.node_count as u8).map(|number| FakeNode::start(number, &net)));
+        wait_for_nodes(&hosts).await?;
+        net.mutant_armed.store(true, Ordering::SeqCst);
+        nodes.iter().for_each(|node| node.set_failing(true));
         let clients: Vec<_> = (0..3 + random.below(3))
-            .map(|number| tokio::spawn(workload::client(Arc::clone(&workload), number)))
+            .map(|number| tokio::spawn(workload::run_client(Arc::clone(&workload), number)))
             .collect();
         for _ in 0..2 {
-            tokio::spawn(workload::rival(Arc::clone(&workload)));
+            tokio::spawn(workload::run_rival_worker(Arc::clone(&workload)));
         }
-        tokio::spawn(workload::squatter(Arc::clone(&workload)));
+        tokio::spawn(workload::run_filler(Arc::clone(&workload)));
         exclusion::start(&workload, &Random::new(seed, 4));
         let children =
             mutant.is_none_or(Mutant::needs_children).then(|| children::start(&workload, Random::new(seed, 5)));
         let operator =
-            mutant.is_none().then(|| tokio::spawn(rollout::operate(Arc::clone(&workload), Random::new(seed, 6))));
+            mutant.is_none().then(|| tokio::spawn(rollout::run_operator(Arc::clone(&workload), Random::new(seed, 6))));
         if matches!(mutant, None | Some(Mutant::AppliedTwice)) {
-            tokio::spawn(workload::scaler(Arc::clone(&workload), Random::new(seed, 7)));
+            tokio::spawn(workload::run_autoscaler(Arc::clone(&workload), Random::new(seed, 7)));
         }
         if extra_faults.servers {
             tokio::spawn(autopilot::remove_replaced(Arc::clone(&workload), Arc::clone(&net)));
         }
         let mut nemesis = Nemesis::new(random.clone(), &net, &workload, &nodes);
-        let end = Instant::now() + FAULT_DURATION;
-        while Instant::now() < end {
+        let deadline = Instant::now() + FAULT_DURATION;
+        while Instant::now() < deadline {
             nemesis.step(&mut hosts).await?;
-            publish(&hosts, &workload);
+            publish_servers(&hosts, &workload);
             check_step(&mut invariants, &hosts, &workload, &net)?;
-            sleep(STEP).await;
+            sleep(STEP_INTERVAL).await;
         }
         trace.log("everything is healed".to_owned());
         workload.stop.store(true, Ordering::SeqCst);
-        nodes.iter().for_each(|node| node.fail(false));
+        nodes.iter().for_each(|node| node.set_failing(false));
         nemesis.heal(&mut hosts).await?;
-        publish(&hosts, &workload);
+        publish_servers(&hosts, &workload);
         for client in clients.into_iter().chain(children.into_iter().flatten()).chain(operator) {
             // A pending operation may still take effect, so it must enter the history. Panics are reported separately.
-            let _ended = client.await;
+            let _result = client.await;
         }
-        if !workload::evict(&workload).await {
+        if !workload::stop_filler(&workload).await {
             return Err(vec!["a job cannot be stopped after healing".to_owned()]);
         }
         children::finish(&workload).await?;
         rollout::finish(&workload).await?;
         if extra_faults.clocks {
-            workload::renew(&workload).await;
+            workload::reregister_jobs(&workload).await;
         }
-        publish(&hosts, &workload);
-        settle(&mut invariants, &hosts, &nodes, &workload, &net).await?;
+        publish_servers(&hosts, &workload);
+        wait_for_convergence(&mut invariants, &hosts, &nodes, &workload, &net).await?;
         for host in &hosts {
             let Some(running) = &host.running else { continue };
             for job in workload::JOBS {
@@ -165,7 +165,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         trace.log(format!("WRONG: {line}"));
     }
     let mut counts = workload.counts.lock().unwrap().clone();
-    counts.insert("states compared", invariants.compared);
+    counts.insert("states compared", invariants.states_compared);
     counts.insert("launches", invariants.launches.count());
     counts.insert(
         "entries",
@@ -177,7 +177,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
 }
 
 /// Publishes the running servers to the workload.
-fn publish(hosts: &[Host], workload: &Workload) {
+fn publish_servers(hosts: &[Host], workload: &Workload) {
     let mut running = workload.running.lock().unwrap();
     running.clear();
     running.extend(hosts.iter().filter_map(|host| Some((host.number, host.running.clone()?))));
@@ -192,20 +192,20 @@ fn check_step(invariants: &mut Invariants, hosts: &[Host], workload: &Workload, 
     if violations.is_empty() { Ok(()) } else { Err(violations) }
 }
 
-async fn begin(hosts: &mut [Host], trace: &Trace) -> Result<(), Vec<String>> {
+async fn bootstrap_cluster(hosts: &mut [Host], trace: &Trace) -> Result<(), Vec<String>> {
     for host in hosts.iter_mut() {
         host.start().await.map_err(|error| vec![error])?;
     }
-    let list = hosts.iter().filter_map(Host::listed).collect();
+    let members = hosts.iter().filter_map(Host::raft_entry).collect();
     let Some(first) = &hosts[0].running else { return Err(vec!["the first server is not running".to_owned()]) };
-    first.raft.bootstrap(list).await.map_err(|error| vec![error.to_string()])?;
+    first.raft.bootstrap(members).await.map_err(|error| vec![error.to_string()])?;
     trace.log(format!("{} servers have formed a cluster", hosts.len()));
     Ok(())
 }
 
-async fn ready(hosts: &[Host]) -> Result<(), Vec<String>> {
+async fn wait_for_nodes(hosts: &[Host]) -> Result<(), Vec<String>> {
     for _ in 0..4000 {
-        sleep(STEP).await;
+        sleep(STEP_INTERVAL).await;
         let states: Vec<_> = hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.state())).collect();
         if states.iter().all(|state| state.nodes().count() == 4) {
             return Ok(());
@@ -215,33 +215,33 @@ async fn ready(hosts: &[Host]) -> Result<(), Vec<String>> {
 }
 
 /// Waits until the cluster has converged.
-async fn settle(
+async fn wait_for_convergence(
     invariants: &mut Invariants,
     hosts: &[Host],
     nodes: &[FakeNode],
     workload: &Workload,
     net: &Net,
 ) -> Result<(), Vec<String>> {
-    let end = Instant::now() + CONVERGENCE_TIMEOUT;
+    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     let mut stable_checks = 0;
     loop {
         check_step(invariants, hosts, workload, net)?;
-        let missing = invariants.missing(hosts, nodes, workload);
-        stable_checks = if missing.is_empty() { stable_checks + 1 } else { 0 };
+        let unmet = invariants.unmet_conditions(hosts, nodes, workload);
+        stable_checks = if unmet.is_empty() { stable_checks + 1 } else { 0 };
         if stable_checks == 10 {
             return Ok(());
         }
-        if Instant::now() > end {
-            let mut missing = missing;
-            missing.insert(0, format!("not converged {} s after healing:", CONVERGENCE_TIMEOUT.as_secs()));
+        if Instant::now() > deadline {
+            let mut unmet = unmet;
+            unmet.insert(0, format!("not converged {} s after healing:", CONVERGENCE_TIMEOUT.as_secs()));
             for host in hosts {
                 let Some(running) = &host.running else { continue };
                 if let Err(error) = running.raft.read_barrier().await {
-                    missing.push(format!("s{}: {error}", host.number));
+                    unmet.push(format!("s{}: {error}", host.number));
                 }
             }
-            return Err(missing);
+            return Err(unmet);
         }
-        sleep(STEP * 10).await;
+        sleep(STEP_INTERVAL * 10).await;
     }
 }

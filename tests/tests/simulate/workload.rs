@@ -13,7 +13,7 @@ use nomadd_server::{Caller, EndpointError, Server};
 use nomadd_state::{Command, JobRegister, NodeRegister, PlanResults, State};
 
 use super::history::{Effect, History};
-use super::host::Running;
+use super::host::RunningServer;
 use super::mutant::Mutant;
 use super::node;
 use super::random::{Random, Trace};
@@ -23,17 +23,17 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The workload's shared state: running servers, history and acknowledged writes.
 pub struct Workload {
-    pub running: Mutex<BTreeMap<usize, Running>>,
+    pub running: Mutex<BTreeMap<usize, RunningServer>>,
     pub history: Mutex<History>,
     /// Namespaces whose write was acknowledged.
-    pub acknowledged: Mutex<Vec<String>>,
+    pub acknowledged_namespaces: Mutex<Vec<String>>,
     /// The marker of the write that produced each modify index of each job.
-    pub marks: Mutex<BTreeMap<(String, u64), u64>>,
+    pub markers: Mutex<BTreeMap<(String, u64), u64>>,
     /// The child that was acknowledged for each idempotency token.
     pub dispatched: Mutex<BTreeMap<String, String>>,
     pub violations: Mutex<Vec<String>>,
     pub stop: std::sync::atomic::AtomicBool,
-    pub nodes: usize,
+    pub node_count: usize,
     pub mutant: Option<Mutant>,
     pub random: Random,
     pub trace: Trace,
@@ -43,8 +43,8 @@ pub struct Workload {
 /// The jobs: dynamic ports, a fixed port on few nodes, more memory.
 pub const JOBS: [&str; 3] = ["web", "fixed", "large"];
 
-/// A job with `mark`, a number that identifies the write, in its meta.
-pub fn job(id: &str, mark: u64, nodes: usize) -> spec::Job {
+/// A job with `marker`, a number that identifies the write, in its meta.
+pub fn job(id: &str, marker: u64, nodes: usize) -> spec::Job {
     let (count, memory, network) = match id {
         "web" => (3, 300, serde_json::json!([{ "DynamicPorts": [{ "Label": "a" }, { "Label": "b" }] }])),
         "fixed" => (nodes as i64 - 1, 100, serde_json::json!([{ "ReservedPorts": [{ "Label": "f", "Value": 9000 }] }])),
@@ -54,7 +54,7 @@ pub fn job(id: &str, mark: u64, nodes: usize) -> spec::Job {
         if id == "web" { serde_json::json!({ "MaxParallel": 2 }) } else { serde_json::json!({ "MaxParallel": 0 }) };
     let reschedule = serde_json::json!({ "Delay": 5_000_000_000_i64, "DelayFunction": "constant", "Unlimited": true });
     let job = serde_json::json!({
-        "ID": id, "Name": id, "Type": "service", "Datacenters": ["dc1"], "Meta": { "mark": mark.to_string() },
+        "ID": id, "Name": id, "Type": "service", "Datacenters": ["dc1"], "Meta": { "mark": marker.to_string() },
         "TaskGroups": [{
             "Name": "g", "Count": count, "Networks": network, "Update": update, "ReschedulePolicy": reschedule,
             "Tasks": [{ "Name": "t", "Driver": "mock_driver", "Resources": { "CPU": 50, "MemoryMB": memory } }],
@@ -64,33 +64,36 @@ pub fn job(id: &str, mark: u64, nodes: usize) -> spec::Job {
 }
 
 /// The modify index and marker of a job; zeros if it does not exist.
-pub fn seen(state: &State, id: &str) -> (u64, u64) {
+pub fn job_index_and_marker(state: &State, id: &str) -> (u64, u64) {
     state.job("default", id).map_or((0, 0), |job| {
-        let mark = job.meta.iter().find(|(key, _)| key.as_str() == "mark");
-        (job.job_modify_index, mark.and_then(|(_, mark)| mark.parse().ok()).unwrap_or(0))
+        let marker = job.meta.iter().find(|(key, _)| key.as_str() == "mark");
+        (job.job_modify_index, marker.and_then(|(_, marker)| marker.parse().ok()).unwrap_or(0))
     })
 }
 
 impl Workload {
-    pub fn stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.stop.load(std::sync::atomic::Ordering::SeqCst)
     }
-    pub fn count(&self, what: &'static str) {
-        *self.counts.lock().unwrap().entry(what).or_default() += 1;
+    pub fn increment(&self, counter: &'static str) {
+        *self.counts.lock().unwrap().entry(counter).or_default() += 1;
     }
-    fn any_server(&self) -> Option<(usize, Running)> {
+    fn any_server(&self) -> Option<(usize, RunningServer)> {
         let running = self.running.lock().unwrap();
-        let all: Vec<usize> = running.keys().copied().collect();
-        (!all.is_empty())
-            .then(|| *self.random.pick(&all))
+        let indexes: Vec<usize> = running.keys().copied().collect();
+        (!indexes.is_empty())
+            .then(|| *self.random.pick(&indexes))
             .and_then(|server_index| Some((server_index, running.get(&server_index)?.clone())))
     }
-    pub fn leader(&self) -> Option<(usize, Running)> {
+    pub fn leader(&self) -> Option<(usize, RunningServer)> {
         let running = self.running.lock().unwrap();
-        let leading: Vec<usize> =
-            running.iter().filter(|(_, one)| one.server.leads()).map(|(server_index, _)| *server_index).collect();
-        (!leading.is_empty())
-            .then(|| *self.random.pick(&leading))
+        let leaders: Vec<usize> = running
+            .iter()
+            .filter(|(_, candidate)| candidate.server.is_leader())
+            .map(|(server_index, _)| *server_index)
+            .collect();
+        (!leaders.is_empty())
+            .then(|| *self.random.pick(&leaders))
             .and_then(|server_index| Some((server_index, running.get(&server_index)?.clone())))
     }
     /// Calls the leader. Returns `None` if the call fails or its outcome is unknown.
@@ -115,133 +118,150 @@ impl Workload {
         self.leader().map(|(_, leader)| leader.server.state())
     }
     /// Records which write produced an index. Two writes for one index are a violation.
-    fn mark(&self, job: &str, index: u64, mark: u64) {
+    fn record_marker(&self, job: &str, index: u64, marker: u64) {
         if index == 0 {
             return;
         }
-        let before = self.marks.lock().unwrap().insert((job.to_owned(), index), mark);
-        if before.is_some_and(|before| before != mark) {
+        let previous = self.markers.lock().unwrap().insert((job.to_owned(), index), marker);
+        if previous.is_some_and(|previous| previous != marker) {
             self.violations
                 .lock()
                 .unwrap()
-                .push(format!("job {job} at index {index} was written by {before:?} and {mark}"));
+                .push(format!("job {job} at index {index} was written by {previous:?} and {marker}"));
         }
     }
 
     /// Reads a job's index and marker from a server; `None` on failure.
-    pub async fn read(&self, client: &str, server_index: usize, from: &Running, job: &str) -> Option<(u64, u64)> {
-        let called = self.history.lock().unwrap().next_timestamp();
+    pub async fn read(
+        &self,
+        client: &str,
+        server_index: usize,
+        source: &RunningServer,
+        job: &str,
+    ) -> Option<(u64, u64)> {
+        let called_at = self.history.lock().unwrap().next_timestamp();
         let stale = match self.mutant {
             Some(Mutant::StaleRead) => true,
-            Some(Mutant::LeaseRead) => from.server.leads(),
+            Some(Mutant::LeaseRead) => source.server.is_leader(),
             _ => false,
         };
         if !stale {
-            match tokio::time::timeout(REQUEST_TIMEOUT, from.server.catch_up()).await {
-                Ok(Ok(())) if from.incarnation.is_alive() => {}
+            match tokio::time::timeout(REQUEST_TIMEOUT, source.server.catch_up()).await {
+                Ok(Ok(())) if source.incarnation.is_alive() => {}
                 _ => return None,
             }
         }
-        let (index, mark) = seen(&from.server.state(), job);
-        self.mark(job, index, mark);
-        self.history.lock().unwrap().record(job, client, called, Effect::Read { saw: mark });
-        self.trace.log(format!("{client} reads {job} at s{server_index}: {mark} at index {index}"));
-        self.count("reads");
-        Some((index, mark))
+        let (index, marker) = job_index_and_marker(&source.server.state(), job);
+        self.record_marker(job, index, marker);
+        self.history.lock().unwrap().record(job, client, called_at, Effect::Read { value: marker });
+        self.trace.log(format!("{client} reads {job} at s{server_index}: {marker} at index {index}"));
+        self.increment("reads");
+        Some((index, marker))
     }
 
     /// Registers a job with check-and-set against the version that was read.
-    async fn write(&self, client: &str, server_index: usize, to: &Running, job: &str, expected: (u64, u64), mark: u64) {
-        let called = self.history.lock().unwrap().next_timestamp();
+    async fn write(
+        &self,
+        client: &str,
+        server_index: usize,
+        target: &RunningServer,
+        job: &str,
+        expected: (u64, u64),
+        marker: u64,
+    ) {
+        let called_at = self.history.lock().unwrap().next_timestamp();
         let request = JobRegisterRequest {
-            job: Some(self::job(job, mark, self.nodes)),
+            job: Some(self::job(job, marker, self.node_count)),
             enforce_index: self.mutant != Some(Mutant::ForgottenCheck),
             job_modify_index: expected.0,
             ..JobRegisterRequest::default()
         };
-        let server = to.server.clone();
+        let server = target.server.clone();
         let register = async move { nomadd_server::jobs::register(&server, &Caller::anonymous(), request).await };
         let response = tokio::time::timeout(REQUEST_TIMEOUT, register).await;
-        let what = match response {
-            Ok(Ok((_, response))) if to.incarnation.is_alive() => {
-                self.mark(job, response.job_modify_index, mark);
-                self.count("writes");
-                Effect::Wrote { over: expected.1, mark }
+        let effect = match response {
+            Ok(Ok((_, response))) if target.incarnation.is_alive() => {
+                self.record_marker(job, response.job_modify_index, marker);
+                self.increment("writes");
+                Effect::Write { expected: expected.1, new_value: marker }
             }
-            Ok(Err(error)) if error.message.starts_with("Enforcing job modify index") && to.incarnation.is_alive() => {
-                self.count("refused");
-                Effect::Refused { over: expected.1 }
+            Ok(Err(error))
+                if error.message.starts_with("Enforcing job modify index") && target.incarnation.is_alive() =>
+            {
+                self.increment("refused");
+                Effect::RejectedWrite { expected: expected.1 }
             }
             other => {
                 if let Ok(Err(error)) = other {
                     self.trace.log(format!("{client} got an error: {error}"));
                 }
-                self.count("unknown");
-                Effect::Indeterminate { over: expected.1, mark }
+                self.increment("unknown");
+                Effect::Indeterminate { expected: expected.1, new_value: marker }
             }
         };
-        self.trace.log(format!("{client} writes {job} at s{server_index}: {what:?}"));
-        self.history.lock().unwrap().record(job, client, called, what);
+        self.trace.log(format!("{client} writes {job} at s{server_index}: {effect:?}"));
+        self.history.lock().unwrap().record(job, client, called_at, effect);
     }
 
-    async fn namespace(&self, server_index: usize, to: &Running, name: String) {
+    async fn write_namespace(&self, server_index: usize, target: &RunningServer, name: String) {
         let namespace = Namespace { name: name.as_str().into(), ..Namespace::default() };
-        let server = to.server.clone();
+        let server = target.server.clone();
         let write =
             async move { nomadd_server::namespaces::upsert(&server, &Caller::anonymous(), vec![namespace]).await };
         if self.mutant == Some(Mutant::AcknowledgeBeforeCommit) {
             tokio::spawn(write);
-            self.acknowledged.lock().unwrap().push(name);
+            self.acknowledged_namespaces.lock().unwrap().push(name);
             return;
         }
         if let Ok(Ok(index)) = tokio::time::timeout(REQUEST_TIMEOUT, write).await
-            && to.incarnation.is_alive()
+            && target.incarnation.is_alive()
         {
             self.trace.log(format!("namespace {name} was acknowledged by s{server_index} at index {index}"));
-            self.acknowledged.lock().unwrap().push(name);
-            self.count("namespaces");
+            self.acknowledged_namespaces.lock().unwrap().push(name);
+            self.increment("namespaces");
         }
     }
 }
 
 /// A simulated user.
-pub async fn client(workload: Arc<Workload>, number: u64) {
+pub async fn run_client(workload: Arc<Workload>, number: u64) {
     let name = format!("c{number}");
     let mut written = 0;
-    while !workload.stopped() {
+    while !workload.is_stopped() {
         tokio::time::sleep(workload.random.millis(5, 120)).await;
         let job = *workload.random.pick(&JOBS);
         match workload.random.below(10) {
             0..=3 => {
-                let Some((server_index, from)) = workload.any_server() else { continue };
-                let Some(expected) = workload.read(&name, server_index, &from, job).await else { continue };
-                drop(from);
+                let Some((server_index, source)) = workload.any_server() else { continue };
+                let Some(expected) = workload.read(&name, server_index, &source, job).await else { continue };
+                drop(source);
                 if workload.random.chance(300) {
                     tokio::time::sleep(workload.random.millis(1, 50)).await;
                 }
-                let Some((server_index, to)) = workload.leader() else { continue };
+                let Some((server_index, target)) = workload.leader() else { continue };
                 written += 1;
-                workload.write(&name, server_index, &to, job, expected, number * 1_000_000 + written).await;
+                workload.write(&name, server_index, &target, job, expected, number * 1_000_000 + written).await;
             }
             4..=6 => {
                 let stale = workload.mutant == Some(Mutant::LeaseRead);
-                let Some((server_index, from)) = (if stale { workload.leader() } else { workload.any_server() }) else {
+                let Some((server_index, source)) = (if stale { workload.leader() } else { workload.any_server() })
+                else {
                     continue;
                 };
-                workload.read(&name, server_index, &from, job).await;
+                workload.read(&name, server_index, &source, job).await;
             }
             7..=8 => {
-                let Some((server_index, to)) = workload.leader() else { continue };
+                let Some((server_index, target)) = workload.leader() else { continue };
                 written += 1;
-                workload.namespace(server_index, &to, format!("{name}-{written}")).await;
+                workload.write_namespace(server_index, &target, format!("{name}-{written}")).await;
             }
             _ => {
-                let Some((_, to)) = workload.leader() else { continue };
+                let Some((_, target)) = workload.leader() else { continue };
                 let evaluate = async move {
                     let options = nomadd_model::EvalOptions::default();
-                    nomadd_server::jobs::evaluate(&to.server, &Caller::anonymous(), "default", job, options).await
+                    nomadd_server::jobs::evaluate(&target.server, &Caller::anonymous(), "default", job, options).await
                 };
-                let _either = tokio::time::timeout(REQUEST_TIMEOUT, evaluate).await;
+                let _result = tokio::time::timeout(REQUEST_TIMEOUT, evaluate).await;
             }
         }
     }
@@ -249,13 +269,13 @@ pub async fn client(workload: Arc<Workload>, number: u64) {
 
 /// A worker that bypasses the broker: it plans from a stale state and submits to the current leader, as a deposed
 /// leader's worker may.
-pub async fn rival(workload: Arc<Workload>) {
+pub async fn run_rival_worker(workload: Arc<Workload>) {
     let mut number = 0_u64;
-    while !workload.stopped() {
+    while !workload.is_stopped() {
         tokio::time::sleep(workload.random.millis(100, 500)).await;
-        let Some((server_index, from)) = workload.any_server() else { continue };
-        let (state, now) = (from.server.state(), from.server.runtime().clock.now());
-        drop(from);
+        let Some((server_index, source)) = workload.any_server() else { continue };
+        let (state, now) = (source.server.state(), source.server.runtime().clock.now());
+        drop(source);
         let job = *workload.random.pick(&JOBS);
         let Some(found) = state.job("default", job) else { continue };
         number += 1;
@@ -266,8 +286,8 @@ pub async fn rival(workload: Arc<Workload>) {
 
 /// An autoscaler that records events and changes no count. Each write appends to a list, so unlike nearly every other command it
 /// leaves a trace when a server applies it twice.
-pub async fn scaler(workload: Arc<Workload>, random: Random) {
-    while !workload.stopped() {
+pub async fn run_autoscaler(workload: Arc<Workload>, random: Random) {
+    while !workload.is_stopped() {
         tokio::time::sleep(random.millis(100, 500)).await;
         let target = [("Group".to_owned(), "g".to_owned())].into();
         let request = nomadd_model::ScalingRequest { target, ..Default::default() };
@@ -275,25 +295,25 @@ pub async fn scaler(workload: Arc<Workload>, random: Random) {
             nomadd_server::jobs::scale(&server, &Caller::anonymous(), "default", "web", request).await
         };
         if workload.call(scale).await.is_some() {
-            workload.count("scaling events");
+            workload.increment("scaling events");
         }
     }
 }
 
 /// A job that only uses up node capacity.
-const SQUAT: &str = "squat";
+const FILLER_JOB: &str = "squat";
 
 /// Repeatedly places the filler job, which no other worker plans for. Its plans are never stale for the job, but often
 /// for the nodes, whose capacity other workers have used meanwhile.
-pub async fn squatter(workload: Arc<Workload>) {
+pub async fn run_filler(workload: Arc<Workload>) {
     let mut number = 0_u64;
-    while !workload.stopped() {
+    while !workload.is_stopped() {
         tokio::time::sleep(workload.random.millis(50, 300)).await;
         let Some((server_index, leader)) = workload.leader() else { continue };
         let Some(template) = leader.server.state().job("default", "large").cloned() else { continue };
         number += 1;
         let mut job = nomadd_model::Job::clone(&template);
-        (job.id, job.name) = (SQUAT.into(), SQUAT.into());
+        (job.id, job.name) = (FILLER_JOB.into(), FILLER_JOB.into());
         job.meta.insert("mark".to_owned(), number.to_string());
         for task in job.task_groups.iter_mut().flat_map(|group| &mut group.tasks) {
             task.resources.memory_mb = 400;
@@ -303,20 +323,22 @@ pub async fn squatter(workload: Arc<Workload>) {
         let registered = tokio::time::timeout(REQUEST_TIMEOUT, async move { raft.propose(register).await }).await;
         let (state, now) = (leader.server.state(), leader.server.runtime().clock.now());
         drop(leader);
-        let Some(found) = state.job("default", SQUAT).filter(|_| matches!(registered, Ok(Ok(_)))) else { continue };
+        let Some(found) = state.job("default", FILLER_JOB).filter(|_| matches!(registered, Ok(Ok(_)))) else {
+            continue;
+        };
         let plan = make_plan(&workload, &state, found, (0xbb, number), now);
         submit_plan(&workload, server_index, plan).await;
     }
 }
 
 /// Stops the filler job, and returns whether that was acknowledged.
-pub async fn evict(workload: &Workload) -> bool {
+pub async fn stop_filler(workload: &Workload) -> bool {
     for _ in 0..100 {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let Some((_, to)) = workload.leader() else { continue };
+        let Some((_, target)) = workload.leader() else { continue };
         let stop = async move {
             let options = nomadd_server::jobs::StopOptions::default();
-            nomadd_server::jobs::deregister(&to.server, &Caller::anonymous(), "default", SQUAT, options).await
+            nomadd_server::jobs::deregister(&target.server, &Caller::anonymous(), "default", FILLER_JOB, options).await
         };
         if matches!(tokio::time::timeout(REQUEST_TIMEOUT, stop).await, Ok(Ok(_))) {
             return true;
@@ -327,15 +349,15 @@ pub async fn evict(workload: &Workload) -> bool {
 
 /// Registers every job again, as users would after fixing the clocks: a wrong clock may have expired a deployment or
 /// delayed a reschedule by hours.
-pub async fn renew(workload: &Workload) {
-    const FIRST: u64 = 9_000_000;
+pub async fn reregister_jobs(workload: &Workload) {
+    const FIRST_MARKER: u64 = 9_000_000;
     for job in JOBS {
-        for mark in FIRST..FIRST + 100 {
+        for marker in FIRST_MARKER..FIRST_MARKER + 100 {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            let Some((server_index, to)) = workload.leader() else { continue };
-            match workload.read("the operator", server_index, &to, job).await {
-                Some((_, seen)) if seen >= FIRST => break,
-                Some(expected) => workload.write("the operator", server_index, &to, job, expected, mark).await,
+            let Some((server_index, target)) = workload.leader() else { continue };
+            match workload.read("the operator", server_index, &target, job).await {
+                Some((_, current_marker)) if current_marker >= FIRST_MARKER => break,
+                Some(expected) => workload.write("the operator", server_index, &target, job, expected, marker).await,
                 None => {}
             }
         }
@@ -373,34 +395,34 @@ async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(
     let Some((mut plan, evaluations)) = planned else { return };
     let job = plan.job_id.clone();
     tokio::time::sleep(workload.random.millis(1, 400)).await;
-    let Some((to, leader)) = workload.leader() else { return };
+    let Some((leader_index, leader)) = workload.leader() else { return };
     let placed: Vec<NodeId> =
-        plan.placements.iter().flat_map(|batch| &batch.placements).map(|one| one.node_id).collect();
+        plan.placements.iter().flat_map(|batch| &batch.placements).map(|placement| placement.node_id).collect();
     if workload.mutant == Some(Mutant::NoStaleCheck) {
         plan.snapshot_index = 0;
     }
     let results = PlanResults { plans: vec![plan], evaluations };
     let command = match workload.mutant {
-        Some(Mutant::NoFitCheck) => unchecked(&leader.server.state(), &placed, results),
+        Some(Mutant::NoFitCheck) => without_fit_check(&leader.server.state(), &placed, results),
         _ => Command::PlanResults(results),
     };
     let proposed = async move { leader.raft.propose(command).await };
     if let Ok(Ok(committed)) = tokio::time::timeout(REQUEST_TIMEOUT, proposed).await {
-        workload.count("rival plans");
+        workload.increment("rival plans");
         workload.trace.log(format!(
-            "a rival's plan for {job} from s{server_index} was committed at s{to}, index {}",
+            "a rival's plan for {job} from s{server_index} was committed at s{leader_index}, index {}",
             committed.index
         ));
     }
 }
 
 /// A command that applies a plan as if the nodes had unlimited capacity, for this one index.
-fn unchecked(state: &State, nodes: &[NodeId], results: PlanResults) -> Command {
+fn without_fit_check(state: &State, nodes: &[NodeId], results: PlanResults) -> Command {
     let register = |grown: bool| {
         nodes.iter().filter_map(move |id| {
             let mut node = nomadd_model::Node::clone(state.node(*id)?);
             if grown {
-                node.node_resources.memory.memory_mb = node::MEMORY * 1000;
+                node.node_resources.memory.memory_mb = node::MEMORY_MB * 1000;
                 node.node_resources.cpu.cpu_shares *= 1000;
             }
             let secret = state.node_secret(*id).unwrap_or_default();

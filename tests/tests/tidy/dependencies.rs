@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::files::root;
+use super::files::repo_root;
 
 /// Each crate and the workspace crates that it may depend on, apart from the shared helpers. The graph has no cycles.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -76,10 +76,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Shared helpers that any crate may use, unless it must be pure.
-const HELPERS: &[&str] = &["text", "fs", "http1"];
+const SHARED_HELPERS: &[&str] = &["text", "fs", "http1"];
 
 /// Crates without tokio, clock, randomness, files or sockets. They may not depend on the crates of the next list.
-const PURE: &[&str] = &[
+const PURE_CRATES: &[&str] = &[
     "text",
     "model",
     "hcl",
@@ -93,7 +93,7 @@ const PURE: &[&str] = &[
     "filter",
     "taskconfig",
 ];
-const IMPURE: &[&str] = &[
+const IO_CRATES: &[&str] = &[
     "tokio",
     "getrandom",
     "rand",
@@ -111,15 +111,18 @@ const IMPURE: &[&str] = &[
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let output = std::process::Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
-        .current_dir(root())
+        .current_dir(repo_root())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let mut crates = BTreeMap::new();
     for package in metadata["packages"].as_array().unwrap() {
-        let of = package["dependencies"].as_array().unwrap().iter();
-        let normal = of.filter(|d| d["kind"].is_null()).map(|d| d["name"].as_str().unwrap().to_owned()).collect();
+        let declared = package["dependencies"].as_array().unwrap().iter();
+        let normal = declared
+            .filter(|dependency| dependency["kind"].is_null())
+            .map(|dependency| dependency["name"].as_str().unwrap().to_owned())
+            .collect();
         crates.insert(package["name"].as_str().unwrap().to_owned(), normal);
     }
     crates
@@ -129,18 +132,19 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 fn crates_use_only_their_allowed_dependencies() {
     let crates = dependencies();
     for (member, allowed) in ALLOWED_DEPENDENCIES {
-        let of = crates.get(&format!("nomadd-{member}")).unwrap_or_else(|| panic!("there is no crate {member}"));
-        for used in of.iter().filter_map(|name| name.strip_prefix("nomadd-")) {
-            assert!(allowed.contains(&used) || HELPERS.contains(&used), "{member} must not use {used}");
+        let used_crates =
+            crates.get(&format!("nomadd-{member}")).unwrap_or_else(|| panic!("there is no crate {member}"));
+        for used in used_crates.iter().filter_map(|name| name.strip_prefix("nomadd-")) {
+            assert!(allowed.contains(&used) || SHARED_HELPERS.contains(&used), "{member} must not use {used}");
         }
     }
-    let known: BTreeSet<String> = ALLOWED_DEPENDENCIES.iter().map(|(member, _)| format!("nomadd-{member}")).collect();
+    let listed: BTreeSet<String> = ALLOWED_DEPENDENCIES.iter().map(|(member, _)| format!("nomadd-{member}")).collect();
     let unlisted: Vec<_> = crates
         .keys()
         .filter(|name| {
             name.starts_with("nomadd-")
-                && !["nomadd-tests", "nomadd-fuzz", "nomadd-kept", "nomadd-csi-plugin"].contains(&name.as_str())
-                && !known.contains(*name)
+                && !["nomadd-tests", "nomadd-fuzz", "nomadd-testkit", "nomadd-csi-plugin"].contains(&name.as_str())
+                && !listed.contains(*name)
         })
         .collect();
     assert!(unlisted.is_empty(), "crates without a rule: {unlisted:?}");
@@ -149,17 +153,17 @@ fn crates_use_only_their_allowed_dependencies() {
 #[test]
 fn pure_crates_have_no_io_dependencies() {
     let crates = dependencies();
-    for member in PURE {
+    for member in PURE_CRATES {
         for used in &crates[&format!("nomadd-{member}")] {
             // The module `files` of config reads the configuration files; the rest of that crate takes their text.
             let is_exempt = (*member, used.as_str()) == ("config", "nomadd-fs");
-            assert!(is_exempt || !IMPURE.contains(&used.as_str()), "{member} is pure and must not use {used}");
+            assert!(is_exempt || !IO_CRATES.contains(&used.as_str()), "{member} is pure and must not use {used}");
         }
     }
 }
 
 #[test]
-fn the_command_line_does_not_reach_into_the_daemon() {
+fn cli_does_not_depend_on_daemon_internals() {
     let allowed = [
         "nomadd-admission",
         "nomadd-api",

@@ -5,19 +5,19 @@ use std::path::{Path, PathBuf};
 /// The maximum number of lines in a source file.
 const MAX_LINES: usize = 1000;
 
-pub fn root() -> PathBuf {
+pub fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Every `.rs` file of the tree.
-fn sources() -> Vec<PathBuf> {
+fn source_files() -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut open = ["daemon", "ctl", "tests"].map(|top| root().join(top)).to_vec();
-    while let Some(directory) = open.pop() {
+    let mut pending = ["daemon", "ctl", "tests"].map(|top| repo_root().join(top)).to_vec();
+    while let Some(directory) = pending.pop() {
         let Ok(entries) = std::fs::read_dir(&directory) else { continue };
         for path in entries.flatten().map(|entry| entry.path()) {
             if path.is_dir() && path.file_name().is_some_and(|name| name != "target") {
-                open.push(path);
+                pending.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 found.push(path);
             }
@@ -29,37 +29,37 @@ fn sources() -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
-    let without: Vec<_> =
-        sources().into_iter().filter(|path| !std::fs::read_to_string(path).unwrap().starts_with("//!")).collect();
-    assert!(without.is_empty(), "these files do not begin with //!: {without:#?}");
+fn every_file_has_a_header_comment() {
+    let missing_header: Vec<_> =
+        source_files().into_iter().filter(|path| !std::fs::read_to_string(path).unwrap().starts_with("//!")).collect();
+    assert!(missing_header.is_empty(), "these files do not begin with //!: {missing_header:#?}");
 }
 
 #[test]
 fn no_file_exceeds_the_line_limit() {
-    let long: Vec<_> = sources()
+    let oversized: Vec<_> = source_files()
         .into_iter()
         .map(|path| (std::fs::read_to_string(&path).unwrap().lines().count(), path))
         .filter(|(lines, _)| *lines > MAX_LINES)
         .collect();
-    assert!(long.is_empty(), "these files have more than {MAX_LINES} lines: {long:#?}");
+    assert!(oversized.is_empty(), "these files have more than {MAX_LINES} lines: {oversized:#?}");
 }
 
 #[test]
 fn no_module_is_named_mod_rs() {
-    let old: Vec<_> = sources().into_iter().filter(|path| path.ends_with("mod.rs")).collect();
-    assert!(old.is_empty(), "use foo.rs next to foo/ instead of foo/mod.rs: {old:#?}");
+    let mod_files: Vec<_> = source_files().into_iter().filter(|path| path.ends_with("mod.rs")).collect();
+    assert!(mod_files.is_empty(), "use foo.rs next to foo/ instead of foo/mod.rs: {mod_files:#?}");
 }
 
 #[test]
-fn nothing_is_unfinished_by_its_own_words() {
-    let marks = [concat!("to", "do!("), concat!("unimpl", "emented!("), concat!("FIX", "ME"), concat!("X", "XX")];
+fn no_file_has_unfinished_code_markers() {
+    let markers = [concat!("to", "do!("), concat!("unimpl", "emented!("), concat!("FIX", "ME"), concat!("X", "XX")];
     let mut found = Vec::new();
-    for path in sources() {
+    for path in source_files() {
         let text = std::fs::read_to_string(&path).unwrap();
-        for (at, line) in text.lines().enumerate() {
-            if marks.iter().any(|mark| line.contains(mark)) {
-                found.push(format!("{}:{}: {}", path.display(), at + 1, line.trim()));
+        for (index, line) in text.lines().enumerate() {
+            if markers.iter().any(|marker| line.contains(marker)) {
+                found.push(format!("{}:{}: {}", path.display(), index + 1, line.trim()));
             }
         }
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Duration, TextDuration};
 use serde_json::{Map, Value};
 
-use super::resource::{Edit, Resource};
+use super::resource::{EditArgs, Resource};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::output::Output;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 
 const RESOURCE: Resource = Resource {
     route: "auth-method",
@@ -30,7 +30,7 @@ pub enum Command {
         #[arg(long)]
         name: String,
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
     /// Delete an auth method and its binding rules
     Delete {
@@ -51,7 +51,7 @@ pub enum Command {
         /// The method's name
         name: String,
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
 }
 
@@ -62,7 +62,7 @@ pub struct Fields {
     #[arg(long = "type", value_name = "TYPE", value_parser = ["OIDC", "JWT"], ignore_case = true)]
     kind: Option<String>,
     /// Lifetime of the tokens it issues, such as 1h
-    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
     max_token_ttl: Option<Duration>,
     /// Whether its tokens are valid in this region (local) or in all (global)
     #[arg(long, value_name = "LOCALITY", value_parser = ["local", "global"])]
@@ -79,7 +79,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    fn merged(self, mut method: AclAuthMethod) -> Result<AclAuthMethod, Failure> {
+    fn merge_into(self, mut method: AclAuthMethod) -> Result<AclAuthMethod, Failure> {
         let Self { kind, max_token_ttl, token_locality, token_name_format, default, config } = self;
         method.kind = kind.map_or(method.kind, |kind| kind.to_uppercase().into());
         method.max_token_ttl = max_token_ttl.map_or(method.max_token_ttl, TextDuration);
@@ -93,7 +93,7 @@ impl Fields {
             ("token-locality", method.token_locality.is_empty()),
             ("config", method.config.is_none()),
         ];
-        RESOURCE.require(&required).map(|()| method)
+        RESOURCE.require_flags(&required).map(|()| method)
     }
 }
 
@@ -101,20 +101,20 @@ impl Command {
     pub async fn run(self, context: &Context) -> CommandResult {
         let (method, output, title) = match self {
             Self::Create { name, edit } => {
-                let method = edit.fields.merged(AclAuthMethod { name: name.into(), ..AclAuthMethod::default() })?;
+                let method = edit.fields.merge_into(AclAuthMethod { name: name.into(), ..AclAuthMethod::default() })?;
                 (RESOURCE.create(None, &method, context).await?, edit.output, "Created ACL auth method:\n")
             }
             Self::Delete { name } => {
                 return RESOURCE.delete(&name, &format!("ACL auth method {name} successfully deleted"), context).await;
             }
             Self::Info { name, output } => (RESOURCE.read(&name, context).await?, output, ""),
-            Self::List(output) => return RESOURCE.list(&output, context, table).await,
+            Self::List(output) => return RESOURCE.list(&output, context, format_table).await,
             Self::Update { name, edit } => {
-                let method = RESOURCE.update(&name, context, |method| edit.fields.merged(method)).await?;
+                let method = RESOURCE.update(&name, context, |method| edit.fields.merge_into(method)).await?;
                 (method, edit.output, "Updated ACL auth method:\n")
             }
         };
-        super::show(&method, &output, |method| format!("{title}{}", describe(method, context)))
+        super::print_object(&method, &output, |method| format!("{title}{}", format_method(method, context)))
     }
 }
 
@@ -122,10 +122,9 @@ impl Command {
 /// quote a value.
 fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
     let invalid = |reason: String| Failure::new(format!("Error parsing the auth method's -config: {reason}"));
-    let json = match input::path_of(argument) {
-        Some(path) => {
-            input::text(path, nomadd_hcl::data::MAX_FILE_BYTES).map_err(|error| invalid(format!("{path}: {error}")))?
-        }
+    let json = match input::path_from_argument(argument) {
+        Some(path) => input::read_text(path, nomadd_hcl::data::MAX_FILE_BYTES)
+            .map_err(|error| invalid(format!("{path}: {error}")))?,
         None => argument.to_owned(),
     };
     let fields: Map<String, Value> = serde_json::from_str(&json).map_err(|error| {
@@ -135,13 +134,15 @@ fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
             error.column()
         ))
     })?;
-    let known = AclAuthMethodConfig::FIELDS;
+    let known_keys = AclAuthMethodConfig::FIELDS;
     for (key, value) in &fields {
-        if !known.iter().any(|name| name.eq_ignore_ascii_case(key)) {
-            let suggestion = nomadd_text::nearest(key, known.iter().copied());
-            let advice = suggestion
-                .map_or_else(|| format!("the keys are {}", known.join(", ")), |name| format!("did you mean {name:?}?"));
-            return Err(invalid(format!("unknown key {key:?}; {advice}")));
+        if !known_keys.iter().any(|name| name.eq_ignore_ascii_case(key)) {
+            let suggestion = nomadd_text::nearest(key, known_keys.iter().copied());
+            let hint = suggestion.map_or_else(
+                || format!("the keys are {}", known_keys.join(", ")),
+                |name| format!("did you mean {name:?}?"),
+            );
+            return Err(invalid(format!("unknown key {key:?}; {hint}")));
         }
         if serde_json::from_value::<AclAuthMethodConfig>(serde_json::json!({ key: value })).is_err() {
             return Err(invalid(format!(
@@ -152,8 +153,8 @@ fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
     serde_json::from_value(fields.into()).map_err(|_| invalid("a value has the wrong type".to_owned()))
 }
 
-fn describe(method: &AclAuthMethod, context: &Context) -> String {
-    let block = Block::new()
+fn format_method(method: &AclAuthMethod, context: &Context) -> String {
+    let block = KeyValueBlock::new()
         .with("Name", &method.name)
         .with("Type", &method.kind)
         .with("Locality", &method.token_locality)
@@ -162,11 +163,11 @@ fn describe(method: &AclAuthMethod, context: &Context) -> String {
         .with("Default", method.default)
         .with("Create Index", method.create_index)
         .with("Modify Index", method.modify_index);
-    let Some(config) = &method.config else { return block.text() };
+    let Some(config) = &method.config else { return block.render() };
     let mappings = |mappings: &BTreeMap<String, String>| {
         mappings.iter().map(|(claim, name)| format!("{{{claim}: {name}}}")).collect::<Vec<_>>().join("; ")
     };
-    let details = Block::new()
+    let details = KeyValueBlock::new()
         .with("JWT Validation Public Keys", config.jwt_validation_pub_keys.join(","))
         .with("JWKS URL", &config.jwks_url)
         .with("OIDC Discovery URL", &config.oidc_discovery_url)
@@ -186,12 +187,12 @@ fn describe(method: &AclAuthMethod, context: &Context) -> String {
         .with("ClockSkew Leeway", config.clock_skew_leeway.0)
         .with("Claim mappings", mappings(&config.claim_mappings))
         .with("List claim mappings", mappings(&config.list_claim_mappings));
-    format!("{}\n\n{}\n{}", block.text(), context.bold("Auth Method Config"), details.text())
+    format!("{}\n\n{}\n{}", block.render(), context.bold("Auth Method Config"), details.render())
 }
 
-fn table(methods: &[AclAuthMethod]) -> Table {
+fn format_table(methods: &[AclAuthMethod]) -> Table {
     let mut table = Table::new(&["Name", "Type", "Default"]);
-    methods.iter().for_each(|method| table.row([&*method.name, &*method.kind, &method.default.to_string()]));
+    methods.iter().for_each(|method| table.add_row([&*method.name, &*method.kind, &method.default.to_string()]));
     table
 }
 
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_configuration_is_rejected_without_its_values() {
+    fn rejects_an_invalid_config_without_quoting_its_values() {
         assert_eq!(read_config(r#"{"jwksurl": "https://a"}"#).unwrap().jwks_url, "https://a");
         for (json, expected) in [
             (r#"{"BoundAudience": ["s3cret"]}"#, "did you mean \"BoundAudiences\"?"),

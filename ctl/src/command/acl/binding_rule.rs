@@ -2,11 +2,11 @@
 
 use nomadd_model::AclBindingRule;
 
-use super::resource::{Edit, Resource};
+use super::resource::{EditArgs, Resource};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
 const RESOURCE: Resource = Resource {
@@ -24,7 +24,7 @@ pub enum Command {
     /// Create a binding rule
     Create {
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
     /// Delete a binding rule
     Delete {
@@ -48,7 +48,7 @@ pub enum Command {
         #[arg(long)]
         no_merge: bool,
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
 }
 
@@ -73,7 +73,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    fn merged(self, mut rule: AclBindingRule) -> Result<AclBindingRule, Failure> {
+    fn merge_into(self, mut rule: AclBindingRule) -> Result<AclBindingRule, Failure> {
         let Self { description, auth_method, selector, bind_type, bind_name } = self;
         rule.description = description.unwrap_or(rule.description);
         rule.auth_method = auth_method.map_or(rule.auth_method, Into::into);
@@ -86,24 +86,25 @@ impl Fields {
             ("bind-type", rule.bind_type.is_empty()),
             ("bind-name", rule.bind_name.is_empty() && !is_management),
         ];
-        RESOURCE.require(&required).map(|()| rule)
+        RESOURCE.require_flags(&required).map(|()| rule)
     }
 }
 
 impl Command {
     pub async fn run(self, context: &Context) -> CommandResult {
         let (rule, output) = match self {
-            Self::Create { edit } => {
-                (RESOURCE.create(None, &edit.fields.merged(AclBindingRule::default())?, context).await?, edit.output)
-            }
+            Self::Create { edit } => (
+                RESOURCE.create(None, &edit.fields.merge_into(AclBindingRule::default())?, context).await?,
+                edit.output,
+            ),
             Self::Delete { id } => {
                 return RESOURCE.delete(&id, &format!("ACL binding rule {id} successfully deleted"), context).await;
             }
             Self::Info { id, output } => (RESOURCE.read(&id, context).await?, output),
-            Self::List(output) => return RESOURCE.list(&output, context, table).await,
-            Self::Update { id, no_merge, edit: Edit { fields, output } } => {
+            Self::List(output) => return RESOURCE.list(&output, context, format_table).await,
+            Self::Update { id, no_merge, edit: EditArgs { fields, output } } => {
                 let change = |rule: AclBindingRule| {
-                    fields.merged(match no_merge {
+                    fields.merge_into(match no_merge {
                         true => {
                             AclBindingRule { id: rule.id, auth_method: rule.auth_method, ..AclBindingRule::default() }
                         }
@@ -113,29 +114,29 @@ impl Command {
                 (RESOURCE.update(&id, context, change).await?, output)
             }
         };
-        super::show(&rule, &output, text)
+        super::print_object(&rule, &output, format_rule)
     }
 }
 
-fn text(rule: &AclBindingRule) -> String {
-    let block = Block::new()
+fn format_rule(rule: &AclBindingRule) -> String {
+    let block = KeyValueBlock::new()
         .with("ID", rule.id)
         .with("Description", &rule.description)
         .with("Auth Method", &rule.auth_method)
         .with("Selector", format!("{:?}", rule.selector))
         .with("Bind Type", &rule.bind_type)
         .with("Bind Name", &rule.bind_name)
-        .with("Create Time", super::time(rule.create_time))
-        .with("Modify Time", super::time(rule.modify_time))
+        .with("Create Time", super::format_time(rule.create_time))
+        .with("Modify Time", super::format_time(rule.modify_time))
         .with("Create Index", rule.create_index)
         .with("Modify Index", rule.modify_index);
-    block.text()
+    block.render()
 }
 
-fn table(rules: &[AclBindingRule]) -> Table {
+fn format_table(rules: &[AclBindingRule]) -> Table {
     let mut table = Table::new(&["ID", "Description", "Auth Method"]);
     rules
         .iter()
-        .for_each(|rule| table.row([rule.id.to_string().as_str(), or_none(&rule.description), &rule.auth_method]));
+        .for_each(|rule| table.add_row([rule.id.to_string().as_str(), or_none(&rule.description), &rule.auth_method]));
     table
 }

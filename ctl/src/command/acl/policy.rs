@@ -5,12 +5,12 @@ use nomadd_model::{AclPolicy, AclToken, JobAcl};
 use serde::de::IgnoredAny;
 
 use super::resource::Resource;
-use crate::command::job::read;
+use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::specfile;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{or_none, printable_lines};
 
 const RESOURCE: Resource = Resource {
@@ -75,17 +75,19 @@ impl Command {
                 RESOURCE.delete(&name, &format!("Successfully deleted {name} policy!"), context).await
             }
             Self::Info { name, output } => {
-                super::show(&RESOURCE.read(&name, context).await?, &output, |policy| text(policy, context))
+                super::print_object(&RESOURCE.read(&name, context).await?, &output, |policy| {
+                    format_policy(policy, context)
+                })
             }
-            Self::List(output) => RESOURCE.list(&output, context, table).await,
+            Self::List(output) => RESOURCE.list(&output, context, format_table).await,
             Self::Own(output) => {
                 // This fails for a workload identity, which is not an ACL token.
                 let token = context.client.call::<AclToken>(Request::get("/v1/acl/token/self")).await;
-                if !output.is_raw() && token.is_ok_and(|token| token.value.is_management()) {
+                if !output.is_machine_readable() && token.is_ok_and(|token| token.value.is_management()) {
                     println!("This is a management token. No individual policies are assigned.");
                     return Ok(0);
                 }
-                Resource { list_route: "policy/self", ..RESOURCE }.list(&output, context, workload_table).await
+                Resource { list_route: "policy/self", ..RESOURCE }.list(&output, context, format_workload_table).await
             }
         }
     }
@@ -112,7 +114,13 @@ async fn apply(args: Apply, context: &Context) -> CommandResult {
     let (_, rules) = specfile::read_spec(&file)?;
     let description = description.unwrap_or_default();
     let policy = AclPolicy { name: name.as_str().into(), description, rules, job_acl, ..AclPolicy::default() };
-    read::send::<_, IgnoredAny>(context, Request::put(RESOURCE.path(&name)?), &policy, "writing ACL policy").await?;
+    requests::call_with_body::<_, IgnoredAny>(
+        context,
+        Request::put(RESOURCE.path(&name)?),
+        &policy,
+        "writing ACL policy",
+    )
+    .await?;
     println!("Successfully wrote {name:?} ACL policy!");
     if let Some(workload) = policy.job_acl.filter(|workload| workload.job_id.is_empty()) {
         eprintln!("Because of -namespace, every workload in namespace {:?} now has this policy", &*workload.namespace);
@@ -120,35 +128,38 @@ async fn apply(args: Apply, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-fn text(policy: &AclPolicy, context: &Context) -> String {
-    let block = Block::new()
+fn format_policy(policy: &AclPolicy, context: &Context) -> String {
+    let block = KeyValueBlock::new()
         .with("Name", &policy.name)
         .with("Description", &policy.description)
         .with("CreateIndex", policy.create_index)
         .with("ModifyIndex", policy.modify_index);
-    let mut text = block.text();
+    let mut text = block.render();
     if let Some(JobAcl { namespace, job_id, group, task }) =
         policy.job_acl.as_ref().filter(|job| !job.namespace.is_empty())
     {
-        let block =
-            Block::new().with("Namespace", namespace).with("JobID", job_id).with("Group", group).with("Task", task);
-        text.push_str(&format!("\n\n{}\n{}", context.bold("Associated Workload"), block.text()));
+        let block = KeyValueBlock::new()
+            .with("Namespace", namespace)
+            .with("JobID", job_id)
+            .with("Group", group)
+            .with("Task", task);
+        text.push_str(&format!("\n\n{}\n{}", context.bold("Associated Workload"), block.render()));
     }
     let line = |line: &str| printable_lines(line) + "\n";
     format!("{text}\n\n{}\n\n{}", context.bold("Rules"), policy.rules.lines().map(line).collect::<String>())
 }
 
-fn table(policies: &[AclPolicy]) -> Table {
+fn format_table(policies: &[AclPolicy]) -> Table {
     let mut table = Table::new(&["Name", "Description"]);
-    policies.iter().for_each(|policy| table.row([&*policy.name, or_none(&policy.description)]));
+    policies.iter().for_each(|policy| table.add_row([&*policy.name, or_none(&policy.description)]));
     table
 }
 
-fn workload_table(policies: &[AclPolicy]) -> Table {
+fn format_workload_table(policies: &[AclPolicy]) -> Table {
     let mut table = Table::new(&["Name", "Job ID", "Group Name", "Task Name"]);
     for policy in policies {
         let JobAcl { job_id, group, task, .. } = policy.job_acl.clone().unwrap_or_default();
-        table.row([&*policy.name, &*job_id, &*group, &*task].map(or_none));
+        table.add_row([&*policy.name, &*job_id, &*group, &*task].map(or_none));
     }
     table
 }

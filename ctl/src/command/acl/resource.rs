@@ -1,10 +1,10 @@
 //! The requests and flags that all kinds of ACL object share.
 
-use nomadd_api::{ApiError, Request, segment};
+use nomadd_api::{ApiError, Request, encode_path_segment};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::command::job::read;
+use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
@@ -12,7 +12,7 @@ use crate::table::Table;
 
 /// The flags of `create` and `update`: the object's fields and the output format.
 #[derive(Debug, clap::Args)]
-pub struct Edit<F: clap::Args> {
+pub struct EditArgs<F: clap::Args> {
     #[command(flatten)]
     pub fields: F,
     #[command(flatten)]
@@ -45,7 +45,7 @@ impl Resource {
                 self.singular
             )));
         }
-        Ok(format!("/v1/acl/{}/{}", self.route, segment(id)))
+        Ok(format!("/v1/acl/{}/{}", self.route, encode_path_segment(id)))
     }
 
     /// Creates an object. The servers generate its ID unless one is given.
@@ -56,12 +56,12 @@ impl Resource {
         context: &Context,
     ) -> Result<T, Failure> {
         let path = id.map_or_else(|| Ok(format!("/v1/acl/{}", self.route)), |id| self.path(id))?;
-        read::send(context, Request::put(path), object, &format!("creating {}", self.singular)).await
+        requests::call_with_body(context, Request::put(path), object, &format!("creating {}", self.singular)).await
     }
 
     /// Reads an object.
     pub async fn read<T: DeserializeOwned>(self, id: &str, context: &Context) -> Result<T, Failure> {
-        read::get(context, Request::get(self.path(id)?), &format!("{} {}", self.read_verb, self.singular)).await
+        requests::call(context, Request::get(self.path(id)?), &format!("{} {}", self.read_verb, self.singular)).await
     }
 
     /// Reads an object, changes it and writes it back.
@@ -72,12 +72,13 @@ impl Resource {
         change: impl FnOnce(T) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let object = change(self.read(id, context).await?)?;
-        read::send(context, Request::put(self.path(id)?), &object, &format!("updating {}", self.singular)).await
+        requests::call_with_body(context, Request::put(self.path(id)?), &object, &format!("updating {}", self.singular))
+            .await
     }
 
     /// Deletes an object and prints `confirmation`.
     pub async fn delete(self, id: &str, confirmation: &str, context: &Context) -> CommandResult {
-        read::get::<IgnoredAny>(context, Request::delete(self.path(id)?), &format!("deleting {}", self.singular))
+        requests::call::<IgnoredAny>(context, Request::delete(self.path(id)?), &format!("deleting {}", self.singular))
             .await?;
         println!("{confirmation}");
         Ok(0)
@@ -92,18 +93,18 @@ impl Resource {
     ) -> CommandResult {
         let (request, action) =
             (Request::get(format!("/v1/acl/{}", self.list_route)), format!("listing {}", self.plural));
-        let objects: Option<Vec<serde_json::Value>> = read::get(context, request, &action).await?;
+        let objects: Option<Vec<serde_json::Value>> = requests::call(context, request, &action).await?;
         let objects = objects.unwrap_or_default();
         if !output.print(&objects)? {
             let objects: Vec<T> = serde_json::from_value(objects.into())
                 .map_err(|error| Failure::request(&action, &ApiError::Decode(error)))?;
-            println!("{}", if objects.is_empty() { self.empty_list.to_owned() } else { table(&objects).text() });
+            println!("{}", if objects.is_empty() { self.empty_list.to_owned() } else { table(&objects).render() });
         }
         Ok(0)
     }
 
     /// Fails for the first flag that is marked as missing.
-    pub fn require(self, flags: &[(&str, bool)]) -> Result<(), Failure> {
+    pub fn require_flags(self, flags: &[(&str, bool)]) -> Result<(), Failure> {
         match flags.iter().find(|(_, is_missing)| *is_missing) {
             Some((flag, _)) => Err(Failure::new(format!("An {} needs the -{flag} flag", self.singular))),
             None => Ok(()),

@@ -2,11 +2,11 @@
 
 use nomadd_model::{AclPolicyLink, AclRole};
 
-use super::resource::{Edit, Resource};
+use super::resource::{EditArgs, Resource};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
 const RESOURCE: Resource = Resource {
@@ -24,7 +24,7 @@ pub enum Command {
     /// Create a role
     Create {
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
     /// Delete a role
     Delete {
@@ -51,7 +51,7 @@ pub enum Command {
         #[arg(long)]
         no_merge: bool,
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
 }
 
@@ -70,7 +70,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    fn merged(self, mut role: AclRole) -> Result<AclRole, Failure> {
+    fn merge_into(self, mut role: AclRole) -> Result<AclRole, Failure> {
         role.name = self.name.map_or(role.name, Into::into);
         role.description = self.description.unwrap_or(role.description);
         for name in self.policies {
@@ -90,7 +90,7 @@ impl Command {
     pub async fn run(self, context: &Context) -> CommandResult {
         let (role, output) = match self {
             Self::Create { edit } => {
-                (RESOURCE.create(None, &edit.fields.merged(AclRole::default())?, context).await?, edit.output)
+                (RESOURCE.create(None, &edit.fields.merge_into(AclRole::default())?, context).await?, edit.output)
             }
             Self::Delete { id } => {
                 return RESOURCE.delete(&id, &format!("ACL role {id} successfully deleted"), context).await;
@@ -99,15 +99,15 @@ impl Command {
                 let resource = if by_name { Resource { route: "role/name", ..RESOURCE } } else { RESOURCE };
                 (resource.read(&id, context).await?, output)
             }
-            Self::List(output) => return RESOURCE.list(&output, context, table).await,
-            Self::Update { id, no_merge, edit: Edit { fields, output } } => {
+            Self::List(output) => return RESOURCE.list(&output, context, format_table).await,
+            Self::Update { id, no_merge, edit: EditArgs { fields, output } } => {
                 let change = |role: AclRole| {
-                    fields.merged(if no_merge { AclRole { id: role.id, ..AclRole::default() } } else { role })
+                    fields.merge_into(if no_merge { AclRole { id: role.id, ..AclRole::default() } } else { role })
                 };
                 (RESOURCE.update(&id, context, change).await?, output)
             }
         };
-        super::show(&role, &output, text)
+        super::print_object(&role, &output, format_role)
     }
 }
 
@@ -117,21 +117,21 @@ fn policies(role: &AclRole) -> String {
     names.join(",")
 }
 
-fn text(role: &AclRole) -> String {
-    let block = Block::new()
+fn format_role(role: &AclRole) -> String {
+    let block = KeyValueBlock::new()
         .with("ID", role.id)
         .with("Name", &role.name)
         .with("Description", &role.description)
         .with("Policies", policies(role))
         .with("Create Index", role.create_index)
         .with("Modify Index", role.modify_index);
-    block.text()
+    block.render()
 }
 
-fn table(roles: &[AclRole]) -> Table {
+fn format_table(roles: &[AclRole]) -> Table {
     let mut table = Table::new(&["ID", "Name", "Description", "Policies"]);
     for role in roles {
-        table.row([role.id.to_string().as_str(), &role.name, or_none(&role.description), &policies(role)]);
+        table.add_row([role.id.to_string().as_str(), &role.name, or_none(&role.description), &policies(role)]);
     }
     table
 }

@@ -3,12 +3,12 @@
 use nomadd_api::Request;
 use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, ObjectId, Redacted, TextDuration};
 
-use super::resource::{Edit, Resource};
-use crate::command::job::read;
+use super::resource::{EditArgs, Resource};
+use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::{input, text};
 
 const RESOURCE: Resource = Resource {
@@ -47,7 +47,7 @@ pub enum Command {
         /// The token's accessor ID
         accessor: String,
         #[command(flatten)]
-        edit: Edit<Fields>,
+        edit: EditArgs<Fields>,
     },
 }
 
@@ -64,7 +64,7 @@ pub struct Fields {
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<String>,
     /// A role of the token; can be repeated, and replaces all earlier ones
-    #[arg(long = "role-id", value_name = "ID", value_parser = role_id)]
+    #[arg(long = "role-id", value_name = "ID", value_parser = parse_role_id)]
     role_ids: Vec<ObjectId>,
     /// Like -role-id, but by the role's name
     #[arg(long = "role-name", value_name = "NAME")]
@@ -80,7 +80,7 @@ pub struct Create {
     #[arg(long)]
     global: bool,
     /// Time after which the token expires, such as 8h
-    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
     ttl: Option<Duration>,
     /// Give it this accessor ID, and the secret that is in FILE
     #[arg(long, value_name = "UUID", requires = "secret_file")]
@@ -102,7 +102,7 @@ pub struct Bootstrap {
     output: Output,
 }
 
-fn role_id(text: &str) -> Result<ObjectId, &'static str> {
+fn parse_role_id(text: &str) -> Result<ObjectId, &'static str> {
     text.parse().map_err(|_| "a full role ID is expected; use -role-name for a name")
 }
 
@@ -137,7 +137,7 @@ impl Command {
                     global,
                     expiration_ttl: TextDuration(ttl.unwrap_or_default()),
                     accessor_id: accessor.as_deref().unwrap_or_default().into(),
-                    secret_id: secret(secret_file.as_deref())?,
+                    secret_id: read_secret(secret_file.as_deref())?,
                     ..AclToken::default()
                 };
                 fields.apply(&mut token);
@@ -147,14 +147,14 @@ impl Command {
                 return RESOURCE.delete(&accessor, &format!("Token {accessor} successfully deleted"), context).await;
             }
             Self::Info { accessor, output } => (RESOURCE.read(&accessor, context).await?, output),
-            Self::List(output) => return RESOURCE.list(&output, context, table).await,
+            Self::List(output) => return RESOURCE.list(&output, context, format_table).await,
             Self::Own(_) if context.client.token.is_empty() => {
                 return Err(Failure::new("No token present in the environment or set via the -token flag"));
             }
             Self::Own(output) => {
-                (read::get(context, Request::get("/v1/acl/token/self"), "fetching self token").await?, output)
+                (requests::call(context, Request::get("/v1/acl/token/self"), "fetching self token").await?, output)
             }
-            Self::Update { accessor, edit: Edit { fields, output } } => {
+            Self::Update { accessor, edit: EditArgs { fields, output } } => {
                 let change = |mut token| {
                     fields.apply(&mut token);
                     Ok(token)
@@ -162,56 +162,56 @@ impl Command {
                 (RESOURCE.update(&accessor, context, change).await?, output)
             }
         };
-        show(&token, &output)
+        print_token(&token, &output)
     }
 }
 
 pub async fn bootstrap(args: Bootstrap, context: &Context) -> CommandResult {
     // The secret is shown only once, so a template that does not work must fail first.
     args.output.render(&serde_json::to_value(AclToken::default()).unwrap_or_default())?;
-    let body = BootstrapRequest { bootstrap_secret: secret(args.secret_file.as_deref())? };
-    let token = read::send(context, Request::put("/v1/acl/bootstrap"), &body, "bootstrapping").await?;
-    show(&token, &args.output)
+    let body = BootstrapRequest { bootstrap_secret: read_secret(args.secret_file.as_deref())? };
+    let token = requests::call_with_body(context, Request::put("/v1/acl/bootstrap"), &body, "bootstrapping").await?;
+    print_token(&token, &args.output)
 }
 
-fn secret(file: Option<&str>) -> Result<Redacted<String>, Failure> {
+fn read_secret(file: Option<&str>) -> Result<Redacted<String>, Failure> {
     // The error omits the path, which may be the secret itself, passed by mistake.
-    let failed = |error| Failure::new(format!("Error reading the file with the secret ID: {error}"));
-    Ok(Redacted(file.map(input::secret).transpose().map_err(failed)?.unwrap_or_default()))
+    let to_failure = |error| Failure::new(format!("Error reading the file with the secret ID: {error}"));
+    Ok(Redacted(file.map(input::read_secret).transpose().map_err(to_failure)?.unwrap_or_default()))
 }
 
 /// Prints a token with its secret.
-pub fn show(token: &AclToken, output: &Output) -> CommandResult {
-    super::show(token, output, describe)
+pub fn print_token(token: &AclToken, output: &Output) -> CommandResult {
+    super::print_object(token, output, format_token)
 }
 
-fn describe(token: &AclToken) -> String {
-    let block = Block::new()
+fn format_token(token: &AclToken) -> String {
+    let block = KeyValueBlock::new()
         .with("Accessor ID", &token.accessor_id)
         .with("Secret ID", &token.secret_id.0)
         .with("Name", &token.name)
         .with("Type", &token.kind)
         .with("Global", token.global)
-        .with("Create Time", super::time(token.create_time))
-        .with("Expiry Time", token.expiration_time.map(super::time).unwrap_or_default())
+        .with("Create Time", super::format_time(token.create_time))
+        .with("Expiry Time", token.expiration_time.map(super::format_time).unwrap_or_default())
         .with("Create Index", token.create_index)
         .with("Modify Index", token.modify_index);
     if token.is_management() {
-        return block.with("Policies", "n/a").with("Roles", "n/a").text();
+        return block.with("Policies", "n/a").with("Roles", "n/a").render();
     }
     let mut roles = Table::new(&["ID", "Name"]);
-    token.roles.iter().for_each(|role| roles.row([role.id.to_string(), role.name.to_string()]));
-    let roles = if roles.is_empty() { "<none>".to_owned() } else { roles.text() };
+    token.roles.iter().for_each(|role| roles.add_row([role.id.to_string(), role.name.to_string()]));
+    let roles = if roles.is_empty() { "<none>".to_owned() } else { roles.render() };
     let policies = format!("[{}]", token.policies.join(" "));
-    format!("{}\n\nRoles\n{roles}", block.with("Policies", policies).text())
+    format!("{}\n\nRoles\n{roles}", block.with("Policies", policies).render())
 }
 
-fn table(tokens: &[AclToken]) -> Table {
+fn format_table(tokens: &[AclToken]) -> Table {
     let now = text::now();
     let mut table = Table::new(&["Name", "Type", "Global", "Accessor ID", "Expired"]);
     for token in tokens {
         let (global, expired) = (token.global.to_string(), token.is_expired(now).to_string());
-        table.row([text::or_none(&token.name), &token.kind, &global, &token.accessor_id, &expired]);
+        table.add_row([text::or_none(&token.name), &token.kind, &global, &token.accessor_id, &expired]);
     }
     table
 }

@@ -6,7 +6,7 @@ use nomadd_api::Request;
 use nomadd_model::{AllocCheckStatus, Time};
 use serde_json::Value;
 
-use super::choose;
+use super::select;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -27,13 +27,15 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.allocation, "<allocation>", "alloc checks")?;
-    let selected = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
+    let prefix = arguments::exactly_one(&args.allocation, "<allocation>", "alloc checks")?;
+    let selected = select::allocation(&context, prefix, IdLength::from_verbose(args.verbose)).await?;
     let request = Request::get(format!("/v1/client/allocation/{}/checks", selected.id));
     let response = selected.client.call::<Value>(request).await;
     let value = match response {
         Ok(response) => response.value,
-        Err(error) => return Err(selected.explain("", Failure::request("querying allocation checks", &error)).await),
+        Err(error) => {
+            return Err(selected.annotate_failure("", Failure::request("querying allocation checks", &error)).await);
+        }
     };
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
@@ -41,12 +43,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let checks: Option<BTreeMap<String, AllocCheckStatus>> = serde_json::from_value(value)
         .map_err(|error| Failure::request("querying allocation checks", &nomadd_api::ApiError::Decode(error)))?;
-    println!("{}", table(&checks.unwrap_or_default()));
+    println!("{}", format_checks(&checks.unwrap_or_default()));
     Ok(0)
 }
 
 /// Formats one block per check.
-fn table(checks: &BTreeMap<String, AllocCheckStatus>) -> String {
+fn format_checks(checks: &BTreeMap<String, AllocCheckStatus>) -> String {
     if checks.is_empty() {
         return "No Nomad Service Checks".to_owned();
     }
@@ -62,7 +64,7 @@ fn table(checks: &BTreeMap<String, AllocCheckStatus>) -> String {
             ("Status", check.status.clone()),
             ("StatusCode", if check.status_code == 0 { String::new() } else { check.status_code.to_string() }),
             ("Mode", check.mode.clone()),
-            ("Timestamp", text::local(Time(check.timestamp.saturating_mul(1_000_000_000)))),
+            ("Timestamp", text::local_time(Time(check.timestamp.saturating_mul(1_000_000_000)))),
         ];
         let output = check.output.lines().map(text::printable).collect::<Vec<_>>().join("\n");
         let rows = [&rows.map(|(key, value)| (key, text::printable(&value)))[..], &[("Output", output)]].concat();

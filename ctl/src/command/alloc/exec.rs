@@ -7,10 +7,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::choose::{self, Selector};
+use super::select::{self, Selector};
 use super::stream::{self, Destination};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::text::IdLength;
 
 mod escape;
@@ -35,7 +35,7 @@ pub struct Args {
     session: Session,
     /// Allocation ID or prefix (with -job, a job ID), followed by the command
     #[arg(value_name = "ALLOCATION COMMAND", trailing_var_arg = true)]
-    what: Vec<String>,
+    positionals: Vec<String>,
 }
 
 /// Flags that control how a remote command is attached to the local terminal.
@@ -59,26 +59,26 @@ const CHUNK_BYTES: usize = 8 << 10;
 
 /// Runs the remote command and returns its exit code.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (first, command) = match args.what.split_first() {
+    let (prefix, command) = match args.positionals.split_first() {
         None if args.job => return Err(Failure::usage("A job ID is required", "alloc exec")),
         None => return Err(Failure::usage("An allocation ID is required", "alloc exec")),
         Some((_, [])) => return Err(Failure::usage("A command is required", "alloc exec")),
-        Some((first, command)) => (first, command),
+        Some((prefix, command)) => (prefix, command),
     };
-    let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: &args.task, wait: false };
-    let selected = choose::select(&context, selector, IdLength::Short).await?;
+    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: &args.task, wait: false };
+    let selected = select::select(&context, selector, IdLength::Short).await?;
     let task = if args.task.is_empty() {
         selected.only_task().await?
     } else {
         selected.require_task(&args.task).await?;
         args.task.clone()
     };
-    let words = serde_json::to_string(command).map_err(|error| Failure::new(error.to_string()))?;
+    let command_json = serde_json::to_string(command).map_err(|error| Failure::new(error.to_string()))?;
     let request = Request::get(format!("/v1/client/allocation/{}/exec", selected.id))
         .query("task", &task)
-        .query("command", words);
+        .query("command", command_json);
     match args.session.run(&selected.client, request, &context, "alloc exec").await {
-        Err(failure) => Err(selected.explain(&task, failure).await),
+        Err(failure) => Err(selected.annotate_failure(&task, failure).await),
         result => result,
     }
 }
@@ -90,14 +90,18 @@ impl Session {
             Escape::parse(&self.escape).ok_or_else(|| Failure::usage("-e takes one character, or none", command))?;
         let stdin_is_terminal = std::io::stdin().is_terminal();
         // Redirected output must be byte-exact. A pseudo-terminal would translate newlines and mix in standard error.
-        let tty = self.terminal.unwrap_or(stdin_is_terminal && context.terminal);
+        let tty = self.terminal.unwrap_or(stdin_is_terminal && context.is_terminal);
         let session = client.exec(request.query("tty", tty)).await.map_err(|error| exec_failure(&error))?;
         let (sender, receiver) = session.split();
-        let raw = if tty && stdin_is_terminal && self.interactive { RawMode::enter() } else { None };
-        let input = Input { forward_stdin: self.interactive, tty, escape: raw.is_some().then_some(escape).flatten() };
-        let result = serve(sender, receiver, input).await;
+        let raw_mode = if tty && stdin_is_terminal && self.interactive { RawMode::enter() } else { None };
+        let input = InputOptions {
+            forward_stdin: self.interactive,
+            tty,
+            escape: raw_mode.is_some().then_some(escape).flatten(),
+        };
+        let result = run_session(sender, receiver, input).await;
         // Restore the terminal before a failure is printed.
-        drop(raw);
+        drop(raw_mode);
         result
     }
 }
@@ -107,7 +111,7 @@ fn exec_failure(error: &ApiError) -> Failure {
     let text = match error {
         // Codes from 1000 come from a WebSocket close frame, whose reason says why the command did not start.
         ApiError::Status { status: 400 | 403 | 1000.., body } => body.clone(),
-        other => chain(other),
+        other => format_error_chain(other),
     };
     let reason = text.strip_prefix("failed to exec into task: ").unwrap_or(&text);
     Failure::new(format!("failed to exec into task: {reason}"))
@@ -115,13 +119,13 @@ fn exec_failure(error: &ApiError) -> Failure {
 
 /// Options for forwarding input.
 #[derive(Clone, Copy, Debug)]
-struct Input {
+struct InputOptions {
     forward_stdin: bool,
     tty: bool,
     escape: Option<Escape>,
 }
 
-async fn serve(sender: ExecSender, receiver: ExecReceiver, input: Input) -> CommandResult {
+async fn run_session(sender: ExecSender, receiver: ExecReceiver, input: InputOptions) -> CommandResult {
     // Notifies the sender that the command has closed its output.
     let (output_closed_sender, output_closed) = mpsc::channel(1);
     let receiving = receive(receiver, output_closed_sender);
@@ -147,7 +151,7 @@ async fn receive(mut receiver: ExecReceiver, output_closed: mpsc::Sender<()>) ->
             [(output.stdout, Destination::Stdout, &mut stdout_open), (output.stderr, Destination::Stderr, &mut error)]
         {
             let Some(chunk) = chunk else { continue };
-            stream::put(destination, &chunk.data.0)?;
+            stream::write_output(destination, &chunk.data.0)?;
             *open &= !chunk.close;
         }
         if !stdout_open && !error {
@@ -171,7 +175,7 @@ enum SendOutcome {
     Escaped,
 }
 
-async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Receiver<()>) -> SendOutcome {
+async fn send(mut sender: ExecSender, input: InputOptions, mut output_closed: mpsc::Receiver<()>) -> SendOutcome {
     let (chunks, mut keyboard_input) = mpsc::channel(INPUT_QUEUE_LEN);
     if input.forward_stdin {
         tokio::spawn(read_stdin(chunks));
@@ -179,7 +183,7 @@ async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Rec
         drop(chunks);
     }
     let mut resize_signal = if input.tty { signal(SignalKind::window_change()).ok() } else { None };
-    if input.tty && sender.send(&size()).await.is_err() {
+    if input.tty && sender.send(&resize_message()).await.is_err() {
         return SendOutcome::Finished;
     }
     let mut scanner = EscapeScanner::default();
@@ -191,7 +195,7 @@ async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Rec
             }
         };
         let next = tokio::select! {
-            () = resized => size(),
+            () = resized => resize_message(),
             chunk = keyboard_input.recv() => match chunk {
                 Some(chunk) => {
                     let (chunk, escaped) = match input.escape {
@@ -204,7 +208,7 @@ async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Rec
                     if chunk.is_empty() {
                         continue;
                     }
-                    stdin(chunk)
+                    stdin_message(chunk)
                 }
                 None => break,
             },
@@ -215,9 +219,9 @@ async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Rec
         }
     }
     // A connection error is reported by the receiver.
-    let _best_effort = sender.send(&stdin_eof()).await;
+    let _best_effort = sender.send(&stdin_eof_message()).await;
     while let Some(resize_signal) = &mut resize_signal {
-        if resize_signal.recv().await.is_none() || sender.send(&size()).await.is_err() {
+        if resize_signal.recv().await.is_none() || sender.send(&resize_message()).await.is_err() {
             break;
         }
     }
@@ -235,16 +239,16 @@ async fn read_stdin(chunks: mpsc::Sender<Vec<u8>>) {
     }
 }
 
-fn stdin(bytes: Vec<u8>) -> ExecInput {
+fn stdin_message(bytes: Vec<u8>) -> ExecInput {
     let data = nomadd_model::Bytes(bytes);
     ExecInput { stdin: Some(nomadd_api::ExecData { data, close: false }), tty_size: None }
 }
 
-fn stdin_eof() -> ExecInput {
+fn stdin_eof_message() -> ExecInput {
     ExecInput { stdin: Some(nomadd_api::ExecData { close: true, ..Default::default() }), tty_size: None }
 }
 
-fn size() -> ExecInput {
+fn resize_message() -> ExecInput {
     let (height, width) = terminal::size();
     ExecInput { stdin: None, tty_size: Some(ExecSize { height, width }) }
 }

@@ -3,10 +3,10 @@
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{AllocFileInfo, ClientStatus};
 
-use super::choose::{self, SelectedAllocation, Selector};
-use super::stream::{self, Destination, Extent, StreamOptions};
+use super::select::{self, SelectedAllocation, Selector};
+use super::stream::{self, Destination, StreamOptions, StreamRange};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::output::Output;
 use crate::table::Table;
 use crate::text::{self, IdLength};
@@ -16,13 +16,13 @@ use crate::text::{self, IdLength};
 pub struct Args {
     /// Allocation ID or prefix (with -job, a job ID), optionally followed by a path
     #[arg(value_name = "ALLOCATION [PATH]")]
-    what: Vec<String>,
+    positionals: Vec<String>,
     /// Show the file's metadata instead of its content
     #[arg(long)]
     stat: bool,
     /// Show sizes in bytes
     #[arg(short = 'H')]
-    machine: bool,
+    raw_bytes: bool,
     /// Follow the file, and wait for it if the allocation is still pending
     #[arg(short = 'f')]
     follow: bool,
@@ -50,33 +50,34 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (prefix, path) = match args.what.as_slice() {
+    let (prefix, path) = match args.positionals.as_slice() {
         [prefix] => (prefix, "/"),
         [prefix, path] => (prefix, path.as_str()),
         [] if args.job => return Err(Failure::usage("A job ID is required", "alloc fs")),
         [] => return Err(Failure::usage("An allocation ID is required", "alloc fs")),
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <path>", "alloc fs")),
     };
-    let extent = stream::extent(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
+    let range =
+        stream::parse_range(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
     let selector = Selector { prefix, by_job: args.job, group: &args.group, task: "", wait: args.follow };
-    let selected = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
+    let selected = select::select(&context, selector, IdLength::from_verbose(args.verbose)).await?;
     let file = file_info(&selected, path, args.follow).await?;
     if args.stat {
-        return print(&args.output, &file, || stat(&file, args.machine));
+        return print(&args.output, &file, || format_stat(&file, args.raw_bytes));
     }
     if file.is_dir {
         let files: Option<Vec<AllocFileInfo>> = fs_query(&selected, "ls", path).await?;
         let files = files.unwrap_or_default();
-        return print(&args.output, &files, || list(&files, args.machine));
+        return print(&args.output, &files, || format_listing(&files, args.raw_bytes));
     }
-    if extent == Extent::Whole && !args.follow {
+    if range == StreamRange::All && !args.follow {
         return cat(&selected, path).await;
     }
     let request = Request::get(format!("/v1/client/fs/stream/{}", selected.id)).query("path", path);
-    let options = StreamOptions { extent, follow: args.follow, to: Destination::Stdout };
+    let options = StreamOptions { range, follow: args.follow, destination: Destination::Stdout };
     tokio::select! {
-        result = stream::show(&selected.client, request, options) => {
-            result.map_err(|error| Failure::new(format!("error reading file: {}", chain(&error))))?.map(|()| 0)
+        result = stream::print_stream(&selected.client, request, options) => {
+            result.map_err(|error| Failure::new(format!("error reading file: {}", format_error_chain(&error))))?.map(|()| 0)
         }
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
@@ -93,23 +94,23 @@ async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> R
         };
         // Like Nomad, the agent reports a missing file with one of several status codes.
         if !may_appear || !matches!(error.status(), Some(400 | 404 | 500)) {
-            return Err(selected.explain("", Failure::new(chain(&error))).await);
+            return Err(selected.annotate_failure("", Failure::new(format_error_chain(&error))).await);
         }
         may_appear = selected.state().await?.client_status == ClientStatus::Pending;
         if may_appear && !std::mem::replace(&mut is_announced, true) {
             eprintln!("Waiting for {path:?}: the allocation is pending");
         }
-        tokio::time::sleep(stream::START_POLL).await;
+        tokio::time::sleep(stream::START_POLL_INTERVAL).await;
     }
 }
 
 /// Prints a response in the requested output format, or by default with `format_text`.
-fn print<T: serde::Serialize>(output: &Output, response: &T, text: impl FnOnce() -> String) -> CommandResult {
+fn print<T: serde::Serialize>(output: &Output, response: &T, format_text: impl FnOnce() -> String) -> CommandResult {
     let value =
         serde_json::to_value(response).map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
     match output.render(&value)? {
         Some(rendered) => print!("{rendered}"),
-        None => println!("{}", text()),
+        None => println!("{}", format_text()),
     }
     Ok(0)
 }
@@ -121,47 +122,52 @@ async fn fs_query<T: serde::de::DeserializeOwned>(
 ) -> Result<T, Failure> {
     let request = Request::get(format!("/v1/client/fs/{operation}/{}", selected.id)).query("path", path);
     let response = selected.client.call(request).await;
-    response.map(|response| response.value).map_err(|error| Failure::new(chain(&error)))
+    response.map(|response| response.value).map_err(|error| Failure::new(format_error_chain(&error)))
 }
 
 /// Prints a whole file unchanged.
 async fn cat(selected: &SelectedAllocation, path: &str) -> CommandResult {
-    let failed = |error: ApiError| Failure::new(format!("Error reading file: {}", chain(&error)));
+    let to_failure = |error: ApiError| Failure::new(format!("Error reading file: {}", format_error_chain(&error)));
     let request = Request::get(format!("/v1/client/fs/cat/{}", selected.id)).query("path", path);
-    let mut bytes = selected.client.lines(request).await.map_err(failed)?;
-    while let Some(chunk) = bytes.chunk().await.map_err(failed)? {
-        stream::put(Destination::Stdout, &chunk)?;
+    let mut bytes = selected.client.lines(request).await.map_err(to_failure)?;
+    while let Some(chunk) = bytes.chunk().await.map_err(to_failure)? {
+        stream::write_output(Destination::Stdout, &chunk)?;
     }
     Ok(0)
 }
 
-fn size(file: &AllocFileInfo, machine: bool) -> String {
+fn format_size(file: &AllocFileInfo, raw_bytes: bool) -> String {
     let bytes = u64::try_from(file.size).unwrap_or_default();
-    if machine { bytes.to_string() } else { text::bytes(bytes) }
+    if raw_bytes { bytes.to_string() } else { text::byte_size(bytes) }
 }
 
-fn name(file: &AllocFileInfo) -> String {
+fn display_name(file: &AllocFileInfo) -> String {
     if file.is_dir { format!("{}/", file.name) } else { file.name.clone() }
 }
 
-fn list(files: &[AllocFileInfo], machine: bool) -> String {
+fn format_listing(files: &[AllocFileInfo], raw_bytes: bool) -> String {
     let mut table = Table::new(&["Mode", "Size", "Modified Time", "Name"]);
     for file in files {
-        table.row([file.file_mode.clone(), size(file, machine), text::local(file.mod_time), name(file)]);
+        table.add_row([
+            file.file_mode.clone(),
+            format_size(file, raw_bytes),
+            text::local_time(file.mod_time),
+            display_name(file),
+        ]);
     }
-    table.text()
+    table.render()
 }
 
-fn stat(file: &AllocFileInfo, machine: bool) -> String {
+fn format_stat(file: &AllocFileInfo, raw_bytes: bool) -> String {
     let mut table = Table::new(&["Mode", "Size", "Modified Time", "Content Type", "Name"]);
-    table.row([
+    table.add_row([
         file.file_mode.clone(),
-        size(file, machine),
-        text::local(file.mod_time),
+        format_size(file, raw_bytes),
+        text::local_time(file.mod_time),
         file.content_type.clone(),
-        name(file),
+        display_name(file),
     ]);
-    table.text()
+    table.render()
 }
 
 #[cfg(test)]
@@ -169,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_end_with_a_slash() {
+    fn directory_names_end_with_a_slash() {
         let file = |name: &str, mode: &str, size, is_dir| AllocFileInfo {
             name: name.into(),
             file_mode: mode.into(),
@@ -181,7 +187,7 @@ mod tests {
         let expected = "Mode        Size     Modified Time  Name\n\
                         drwxrwxrwx  4.0 KiB  N/A            alloc/\n\
                         -rw-r--r--  67 B     N/A            x.log";
-        assert_eq!(list(&files, false), expected);
-        assert!(list(&files, true).contains("4096  N/A"));
+        assert_eq!(format_listing(&files, false), expected);
+        assert!(format_listing(&files, true).contains("4096  N/A"));
     }
 }

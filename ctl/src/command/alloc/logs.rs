@@ -5,8 +5,8 @@ use std::sync::Once;
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{ClientStatus, TaskStatus};
 
-use super::choose::{self, SelectedAllocation, Selector};
-use super::stream::{self, Destination, START_POLL, StreamOptions};
+use super::select::{self, SelectedAllocation, Selector};
+use super::stream::{self, Destination, START_POLL_INTERVAL, StreamOptions};
 use crate::context::Context;
 use crate::failure::{self, CommandResult, Failure};
 use crate::text::IdLength;
@@ -16,7 +16,7 @@ use crate::text::IdLength;
 pub struct Args {
     /// Allocation ID or prefix (with -job, a job ID), followed by the task name if there are several tasks
     #[arg(value_name = "ALLOCATION [TASK]")]
-    what: Vec<String>,
+    positionals: Vec<String>,
     /// Show standard output [default; with -f, both streams]
     #[arg(long)]
     stdout: bool,
@@ -51,19 +51,19 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (prefix, task) = match args.what.as_slice() {
+    let (prefix, task) = match args.positionals.as_slice() {
         [prefix] => (prefix, None),
         [prefix, task] => (prefix, Some(task.clone())),
         [] if args.job => return Err(Failure::usage("A job ID is required", "alloc logs")),
         [] => return Err(Failure::usage("An allocation ID is required", "alloc logs")),
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <task>", "alloc logs")),
     };
-    let extent =
-        stream::extent(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
+    let range =
+        stream::parse_range(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
     let task = args.task.clone().or(task);
     let requested = task.as_deref().unwrap_or_default();
     let selector = Selector { prefix, by_job: args.job, group: &args.group, task: requested, wait: args.follow };
-    let selected = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
+    let selected = select::select(&context, selector, IdLength::from_verbose(args.verbose)).await?;
     let task = match task {
         Some(task) => task,
         None => selected
@@ -72,19 +72,19 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             .map_err(|failure| Failure::new(format!("Failed to validate task: {}", failure.message)))?,
     };
     // Without -stdout or -stderr, only -f shows both streams.
-    let (show_stdout, error) = match (args.stdout, args.stderr) {
+    let (show_stdout, show_stderr) = match (args.stdout, args.stderr) {
         (false, false) => (true, args.follow),
         requested => requested,
     };
-    let both = show_stdout && error;
+    let show_both = show_stdout && show_stderr;
     let announce = Once::new();
-    let print_stream = |kind: &'static str, to: Destination| {
-        let options = StreamOptions { extent, follow: args.follow, to };
+    let print_stream = |kind: &'static str, destination: Destination| {
+        let options = StreamOptions { range, follow: args.follow, destination };
         print_log(&selected, &task, kind, options, &announce)
     };
-    let stderr_destination = if both { Destination::Stderr } else { Destination::Stdout };
+    let stderr_destination = if show_both { Destination::Stderr } else { Destination::Stdout };
     let streams = async {
-        match (show_stdout, error) {
+        match (show_stdout, show_stderr) {
             (true, true) if args.follow => tokio::try_join!(
                 print_stream("stdout", Destination::Stdout),
                 print_stream("stderr", stderr_destination)
@@ -116,24 +116,24 @@ async fn print_log(
     let request = Request::get(format!("/v1/client/fs/logs/{}", selected.id)).query("task", task).query("type", kind);
     let mut may_start = options.follow;
     loop {
-        match stream::show(&selected.client, request.clone(), options).await {
+        match stream::print_stream(&selected.client, request.clone(), options).await {
             // The task may start between the two requests, so retry once more after it is no longer pending.
             Err(error) if error.is_not_found() && may_start => {
                 selected.require_task(task).await?;
                 let allocation = selected.state().await?;
                 may_start = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
                     && allocation.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Pending);
-                if let Some(reason) = choose::not_running(&allocation, task).filter(|_| may_start) {
+                if let Some(reason) = select::not_running_reason(&allocation, task).filter(|_| may_start) {
                     announce.call_once(|| eprintln!("Waiting for the task to start. {reason}"));
                 }
-                tokio::time::sleep(START_POLL).await;
+                tokio::time::sleep(START_POLL_INTERVAL).await;
             }
-            Err(error) => return Err(selected.explain(task, read_failure(kind, &error)).await),
-            Ok(written) => return written,
+            Err(error) => return Err(selected.annotate_failure(task, read_failure(kind, &error)).await),
+            Ok(write_result) => return write_result,
         }
     }
 }
 
 fn read_failure(kind: &str, error: &ApiError) -> Failure {
-    Failure::new(format!("Failed to read {kind} file: error reading file: {}", failure::chain(error)))
+    Failure::new(format!("Failed to read {kind} file: error reading file: {}", failure::format_error_chain(error)))
 }

@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::AllocationRestartRequest;
 
-use super::choose;
+use super::select;
 use crate::context::Context;
 use crate::failure::{self, CommandResult, Failure};
 use crate::text::IdLength;
@@ -13,7 +13,7 @@ use crate::text::IdLength;
 pub struct Args {
     /// Allocation ID or prefix, optionally followed by a task name
     #[arg(value_name = "ALLOCATION [TASK]")]
-    what: Vec<String>,
+    positionals: Vec<String>,
     /// Restart all tasks, including those that have exited
     #[arg(long)]
     all_tasks: bool,
@@ -27,20 +27,20 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (prefix, task) = match args.what.as_slice() {
+    let (prefix, task) = match args.positionals.as_slice() {
         [prefix] => (prefix, None),
         [prefix, task] => (prefix, Some(task.clone())),
         _ => {
-            let text = "This command takes one or two arguments: <alloc-id> <task-name>";
-            return Err(Failure::usage(text, "alloc restart"));
+            let message = "This command takes one or two arguments: <alloc-id> <task-name>";
+            return Err(Failure::usage(message, "alloc restart"));
         }
     };
     let task = args.task.or(task).unwrap_or_default();
     if args.all_tasks && !task.is_empty() {
-        let text = "The -all-tasks option is not allowed when restarting a specific task";
-        return Err(Failure::usage(text, "alloc restart"));
+        let message = "The -all-tasks option is not allowed when restarting a specific task";
+        return Err(Failure::usage(message, "alloc restart"));
     }
-    let selected = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
+    let selected = select::allocation(&context, prefix, IdLength::from_verbose(args.verbose)).await?;
     if !task.is_empty() {
         selected.require_task(&task).await?;
     }
@@ -52,6 +52,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let Err(error) = result else { return Ok(0) };
     Err(selected
-        .explain(&task, Failure::new(format!("Failed to restart allocation:\n\n{}", failure::chain(&error))))
+        .annotate_failure(
+            &task,
+            Failure::new(format!("Failed to restart allocation:\n\n{}", failure::format_error_chain(&error))),
+        )
         .await)
 }

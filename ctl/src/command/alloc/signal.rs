@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::AllocSignalRequest;
 
-use super::choose;
+use super::select;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::text::IdLength;
@@ -13,7 +13,7 @@ use crate::text::IdLength;
 pub struct Args {
     /// Allocation ID or prefix, optionally followed by a task name
     #[arg(value_name = "ALLOCATION [TASK]")]
-    what: Vec<String>,
+    positionals: Vec<String>,
     /// The signal, such as SIGHUP
     #[arg(short = 's', value_name = "SIGNAL", default_value = "SIGKILL")]
     signal: String,
@@ -27,15 +27,15 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (prefix, task) = match args.what.as_slice() {
+    let (prefix, task) = match args.positionals.as_slice() {
         [prefix] => (prefix, None),
         [prefix, task] => (prefix, Some(task.clone())),
         _ => {
-            let text = "This command takes up to two arguments: <alloc-id> <task>";
-            return Err(Failure::usage(text, "alloc signal"));
+            let message = "This command takes up to two arguments: <alloc-id> <task>";
+            return Err(Failure::usage(message, "alloc signal"));
         }
     };
-    let selected = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
+    let selected = select::allocation(&context, prefix, IdLength::from_verbose(args.verbose)).await?;
     let task = args.task.or(task).unwrap_or_default();
     if !task.is_empty() {
         selected.require_task(&task).await?;
@@ -47,5 +47,5 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Err(error) => Err(error),
     };
     let Err(error) = result else { return Ok(0) };
-    Err(selected.explain(&task, Failure::request("signalling allocation", &error)).await)
+    Err(selected.annotate_failure(&task, Failure::request("signalling allocation", &error)).await)
 }

@@ -6,7 +6,7 @@ use nomadd_api::{ApiError, Client, Request};
 use nomadd_model::{AllocCheckStatus, AllocResourceUsage, Allocation, Evaluation};
 use serde_json::Value;
 
-use super::choose;
+use super::select;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::hint;
@@ -43,21 +43,21 @@ pub struct AllocationView {
     /// The job as the API returns it.
     pub job: Value,
     /// Resource usage, if the node reported it.
-    pub usage: Option<AllocResourceUsage>,
+    pub resource_usage: Option<AllocResourceUsage>,
     /// The follow-up evaluation that will reschedule it.
-    pub followup: Option<Evaluation>,
+    pub followup_eval: Option<Evaluation>,
     /// The results of its checks.
-    pub checks: BTreeMap<String, AllocCheckStatus>,
+    pub check_results: BTreeMap<String, AllocCheckStatus>,
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = match args.allocation.as_slice() {
         [prefix] => prefix,
-        [] if args.output.is_raw() => return list(&args, &context).await,
+        [] if args.output.is_machine_readable() => return list(&args, &context).await,
         _ => {
-            let text = "This command takes one of the following argument conditions:\n * A single <allocation>\n * No arguments, with output format specified";
-            return Err(Failure::usage(text, "alloc status"));
+            let message = "This command takes one of the following argument conditions:\n * A single <allocation>\n * No arguments, with output format specified";
+            return Err(Failure::usage(message, "alloc status"));
         }
     };
     show(&args, prefix, &context).await
@@ -70,24 +70,24 @@ pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &C
 }
 
 async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
-    let selected = choose::allocation(context, prefix, IdLength::of(args.verbose)).await?;
+    let selected = select::allocation(context, prefix, IdLength::from_verbose(args.verbose)).await?;
     let value = selected.read().await?;
-    if let Some(text) = args.output.render_complete(&value, Allocation::complete)? {
+    if let Some(text) = args.output.render_with_omitted_fields(&value, Allocation::complete)? {
         print!("{text}");
         return Ok(0);
     }
     let mut view = decode(value)?;
-    view.usage = usage(&selected.client, &view.allocation).await;
-    view.followup = followup(&selected.client, &view.allocation).await?;
-    view.checks = checks(&selected.client, &selected.id).await;
+    view.resource_usage = fetch_usage(&selected.client, &view.allocation).await;
+    view.followup_eval = fetch_followup_eval(&selected.client, &view.allocation).await?;
+    view.check_results = fetch_checks(&selected.client, &selected.id).await;
     let now = text::now();
     if args.short {
-        println!("{}", block::short(&view, args.verbose, context, now));
+        println!("{}", block::format_short(&view, args.verbose, context, now));
     } else {
         let options = details::Options { verbose: args.verbose, stats: args.stats };
-        println!("{}", details::text(&view, options, context, now));
+        println!("{}", details::format_details(&view, options, context, now));
     }
-    hint::web_ui(context, "allocation details", &format!("/allocations/{}", selected.id)).await;
+    hint::print_web_ui_link(context, "allocation details", &format!("/allocations/{}", selected.id)).await;
     Ok(0)
 }
 
@@ -95,7 +95,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
 async fn list(args: &Args, context: &Context) -> CommandResult {
     let response = context.client.call::<Value>(Request::get("/v1/allocations")).await;
     let mut value = response.map_err(|error| Failure::request("querying allocations", &error))?.value;
-    allocations::newest_first_json(&mut value);
+    allocations::sort_json_newest_first(&mut value);
     print!("{}", args.output.render(&value)?.unwrap_or_default());
     Ok(0)
 }
@@ -109,7 +109,7 @@ fn decode(mut value: Value) -> Result<AllocationView, Failure> {
 }
 
 /// Fetches resource usage from the node. Without it, only the limits are shown.
-async fn usage(client: &Client, allocation: &Allocation) -> Option<AllocResourceUsage> {
+async fn fetch_usage(client: &Client, allocation: &Allocation) -> Option<AllocResourceUsage> {
     if allocation.client_status.is_terminal() {
         return None;
     }
@@ -117,7 +117,7 @@ async fn usage(client: &Client, allocation: &Allocation) -> Option<AllocResource
     client.call(request).await.ok().map(|response| response.value)
 }
 
-async fn followup(client: &Client, allocation: &Allocation) -> Result<Option<Evaluation>, Failure> {
+async fn fetch_followup_eval(client: &Client, allocation: &Allocation) -> Result<Option<Evaluation>, Failure> {
     if allocation.followup_eval_id.is_none() {
         return Ok(None);
     }
@@ -130,7 +130,7 @@ async fn followup(client: &Client, allocation: &Allocation) -> Result<Option<Eva
 }
 
 /// Fetches check results from the node. They are empty if the node does not respond.
-async fn checks(client: &Client, id: &str) -> BTreeMap<String, AllocCheckStatus> {
+async fn fetch_checks(client: &Client, id: &str) -> BTreeMap<String, AllocCheckStatus> {
     let request = Request::get(format!("/v1/client/allocation/{id}/checks"));
     let response = client.call::<Option<BTreeMap<String, AllocCheckStatus>>>(request).await;
     response.ok().and_then(|response| response.value).unwrap_or_default()

@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::AllocStopResponse;
 
-use super::choose;
+use super::select;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -28,9 +28,9 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.allocation, "<alloc-id>", "alloc stop")?;
-    let length = IdLength::of(args.verbose);
-    let selected = choose::allocation(&context, prefix, length).await?;
+    let prefix = arguments::exactly_one(&args.allocation, "<alloc-id>", "alloc stop")?;
+    let id_length = IdLength::from_verbose(args.verbose);
+    let selected = select::allocation(&context, prefix, id_length).await?;
     let request = Request::post(format!("/v1/allocation/{}/stop", selected.id))
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
     let response = selected.client.call::<AllocStopResponse>(request).await;
@@ -41,5 +41,5 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let context = Context { client: selected.client, ..context };
-    monitor::evaluation(&context, &evaluation, length).await
+    monitor::follow_evaluation(&context, &evaluation, id_length).await
 }

@@ -10,9 +10,9 @@ use crate::failure::Failure;
 
 /// The part of a stream to show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum StreamRange {
     /// The whole stream.
-    Whole,
+    All,
     /// The last lines.
     Lines(usize),
     /// The last bytes.
@@ -32,15 +32,15 @@ pub enum Destination {
 #[derive(Clone, Copy, Debug)]
 pub struct StreamOptions {
     /// The part to show.
-    pub extent: Extent,
+    pub range: StreamRange,
     /// Whether to follow new data.
     pub follow: bool,
     /// The output stream.
-    pub to: Destination,
+    pub destination: Destination,
 }
 
 /// How often `-f` checks whether a task has started or a file exists.
-pub const START_POLL: Duration = Duration::from_millis(250);
+pub const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The initial estimate of a line's length, used to size the tail request.
 const BYTES_PER_LINE: u64 = 256;
 /// The maximum number of bytes that are read to find the last lines.
@@ -49,32 +49,38 @@ const MAX_TAIL_BYTES: u64 = 16 << 20;
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interprets `-tail`, `-n` and `-c`. The last two imply `-tail`.
-pub fn extent(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<Extent, &'static str> {
+pub fn parse_range(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<StreamRange, &'static str> {
     match (lines, bytes) {
         (Some(_), Some(_)) => Err("Only one of '-n' and '-c' may be set"),
-        (Some(lines), None) => Ok(Extent::Lines(lines)),
-        (None, Some(bytes)) => Ok(Extent::Bytes(bytes)),
-        (None, None) if tail => Ok(Extent::Lines(10)),
-        (None, None) => Ok(Extent::Whole),
+        (Some(lines), None) => Ok(StreamRange::Lines(lines)),
+        (None, Some(bytes)) => Ok(StreamRange::Bytes(bytes)),
+        (None, None) if tail => Ok(StreamRange::Lines(10)),
+        (None, None) => Ok(StreamRange::All),
     }
 }
 
 /// Copies a stream to the output. `request` is a GET of `fs/logs` or `fs/stream`. The outer error is from reading, the
 /// inner one from writing.
-pub async fn show(client: &Client, request: Request, options: StreamOptions) -> Result<Result<(), Failure>, ApiError> {
-    let lines = match options.extent {
-        Extent::Whole => {
-            return copy(client.frames(with_origin(request, options.follow, "start", 0)).await?, options.to).await;
+pub async fn print_stream(
+    client: &Client,
+    request: Request,
+    options: StreamOptions,
+) -> Result<Result<(), Failure>, ApiError> {
+    let lines = match options.range {
+        StreamRange::All => {
+            return copy(client.frames(with_origin(request, options.follow, "start", 0)).await?, options.destination)
+                .await;
         }
-        Extent::Bytes(bytes) => {
-            return copy(client.frames(with_origin(request, options.follow, "end", bytes)).await?, options.to).await;
+        StreamRange::Bytes(bytes) => {
+            return copy(client.frames(with_origin(request, options.follow, "end", bytes)).await?, options.destination)
+                .await;
         }
-        Extent::Lines(lines) => lines,
+        StreamRange::Lines(lines) => lines,
     };
     let (tail, window) = read_tail(client, &request, lines).await?;
     let tail = tail.data.0;
     if !options.follow {
-        return Ok(put(options.to, last_lines(&tail, lines)));
+        return Ok(write_output(options.destination, last_lines(&tail, lines)));
     }
     // Follow from the same offset before the end. The first `tail.len()` bytes are the backlog and the rest is new, so
     // no line is cut or missed between the two requests.
@@ -91,8 +97,10 @@ pub async fn show(client: &Client, request: Request, options: StreamOptions) -> 
         }
     }
     let (backlog, new_data) = received.split_at(tail.len().min(received.len()));
-    match put(options.to, last_lines(backlog, lines)).and_then(|()| put(options.to, new_data)) {
-        Ok(()) => copy(frames, options.to).await,
+    match write_output(options.destination, last_lines(backlog, lines))
+        .and_then(|()| write_output(options.destination, new_data))
+    {
+        Ok(()) => copy(frames, options.destination).await,
         Err(failure) => Ok(Err(failure)),
     }
 }
@@ -103,8 +111,8 @@ pub async fn read_tail(client: &Client, request: &Request, lines: usize) -> Resu
     let mut window = (lines as u64).saturating_mul(BYTES_PER_LINE).clamp(4096, MAX_TAIL_BYTES);
     loop {
         let tail = collect(client.frames(with_origin(request.clone(), false, "end", window)).await?).await?;
-        let enough = newlines(&tail.data.0) > lines || (tail.data.0.len() as u64) < window;
-        if enough || window >= MAX_TAIL_BYTES {
+        let has_enough_lines = count_newlines(&tail.data.0) > lines || (tail.data.0.len() as u64) < window;
+        if has_enough_lines || window >= MAX_TAIL_BYTES {
             return Ok((tail, window));
         }
         window = window.saturating_mul(4).min(MAX_TAIL_BYTES);
@@ -116,9 +124,9 @@ pub fn with_origin(request: Request, follow: bool, origin: &str, offset: impl To
     request.query("follow", follow).query("origin", origin).query("offset", offset)
 }
 
-async fn copy(mut frames: Frames, to: Destination) -> Result<Result<(), Failure>, ApiError> {
+async fn copy(mut frames: Frames, destination: Destination) -> Result<Result<(), Failure>, ApiError> {
     while let Some(frame) = frames.next().await? {
-        if let Err(failure) = put(to, &frame.data.0) {
+        if let Err(failure) = write_output(destination, &frame.data.0) {
             return Ok(Err(failure));
         }
     }
@@ -127,17 +135,17 @@ async fn copy(mut frames: Frames, to: Destination) -> Result<Result<(), Failure>
 
 /// Collects the rest of a stream into one frame.
 async fn collect(mut frames: Frames) -> Result<StreamFrame, ApiError> {
-    let mut all = StreamFrame::default();
+    let mut merged = StreamFrame::default();
     while let Some(frame) = frames.next().await? {
-        all.data.0.extend_from_slice(&frame.data.0);
-        (all.file, all.offset) = (frame.file, frame.offset);
+        merged.data.0.extend_from_slice(&frame.data.0);
+        (merged.file, merged.offset) = (frame.file, frame.offset);
     }
-    Ok(all)
+    Ok(merged)
 }
 
 /// Writes and flushes. The caller should stop if this fails.
-pub fn put(to: Destination, bytes: &[u8]) -> Result<(), Failure> {
-    let written = match to {
+pub fn write_output(destination: Destination, bytes: &[u8]) -> Result<(), Failure> {
+    let written = match destination {
         Destination::Stdout => {
             let mut out = std::io::stdout().lock();
             out.write_all(bytes).and_then(|()| out.flush())
@@ -147,7 +155,7 @@ pub fn put(to: Destination, bytes: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| Failure::from_write_error(&error))
 }
 
-fn newlines(bytes: &[u8]) -> usize {
+fn count_newlines(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| **byte == b'\n').count()
 }
 
@@ -157,8 +165,8 @@ fn last_lines(bytes: &[u8], lines: usize) -> &[u8] {
         return &[];
     }
     let body = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    let ends = body.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
-    ends.map(|(index, _)| index + 1).nth(lines - 1).map_or(bytes, |start| &bytes[start..])
+    let line_ends = body.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
+    line_ends.map(|(index, _)| index + 1).nth(lines - 1).map_or(bytes, |start| &bytes[start..])
 }
 
 #[cfg(test)]
@@ -166,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_whole_ones() {
+    fn last_lines_returns_complete_lines() {
         for (text, lines, expected) in [
             ("a\nb\nc\n", 2, "b\nc\n"),
             ("a\nb\nc", 2, "b\nc"),
@@ -181,11 +189,11 @@ mod tests {
     }
 
     #[test]
-    fn counts_imply_the_tail_and_exclude_each_other() {
-        assert_eq!(extent(false, None, None), Ok(Extent::Whole));
-        assert_eq!(extent(true, None, None), Ok(Extent::Lines(10)));
-        assert_eq!(extent(false, Some(3), None), Ok(Extent::Lines(3)));
-        assert_eq!(extent(true, None, Some(70)), Ok(Extent::Bytes(70)));
-        assert!(extent(true, Some(1), Some(1)).is_err());
+    fn line_and_byte_counts_imply_tail_and_are_mutually_exclusive() {
+        assert_eq!(parse_range(false, None, None), Ok(StreamRange::All));
+        assert_eq!(parse_range(true, None, None), Ok(StreamRange::Lines(10)));
+        assert_eq!(parse_range(false, Some(3), None), Ok(StreamRange::Lines(3)));
+        assert_eq!(parse_range(true, None, Some(70)), Ok(StreamRange::Bytes(70)));
+        assert!(parse_range(true, Some(1), Some(1)).is_err());
     }
 }

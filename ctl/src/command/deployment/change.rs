@@ -51,12 +51,12 @@ impl Change {
 /// Applies the change.
 pub async fn run(args: Args, change: Change, context: Context) -> CommandResult {
     let (command, action, past_tense) = change.wording();
-    let prefix = arguments::one(&args.deployment, "<deployment id>", command)?;
-    let length = IdLength::of(args.verbose);
-    let deployment = find::deployment(&context, prefix, length).await?;
+    let prefix = arguments::exactly_one(&args.deployment, "<deployment id>", command)?;
+    let id_length = IdLength::from_verbose(args.verbose);
+    let deployment = find::deployment(&context, prefix, id_length).await?;
     let context = find::with_namespace(&context, &deployment.namespace);
     let id = deployment.id.to_string();
-    let failed = |error: ApiError| Failure::request(action, &error);
+    let to_failure = |error: ApiError| Failure::request(action, &error);
     let put = |action: &str| Request::put(format!("/v1/deployment/{action}/{id}"));
     let request = match change {
         Change::Fail => put("fail").json(&json!({ "DeploymentID": id })),
@@ -67,19 +67,19 @@ pub async fn run(args: Args, change: Change, context: Context) -> CommandResult 
         }
     };
     let response =
-        context.client.call::<DeploymentUpdateResponse>(request.map_err(failed)?).await.map_err(failed)?.value;
+        context.client.call::<DeploymentUpdateResponse>(request.map_err(to_failure)?).await.map_err(to_failure)?.value;
     match response.reverted_job_version {
         Some(version) => println!("Deployment {id:?} {past_tense}. Auto-reverted to job version {version}."),
         None => println!("Deployment {id:?} {past_tense}"),
     }
-    finish(&response, args.detach, length, &context).await
+    monitor_evaluation(&response, args.detach, id_length, &context).await
 }
 
 /// Monitors the evaluation that a change created, if any.
-pub async fn finish(
+pub async fn monitor_evaluation(
     response: &DeploymentUpdateResponse,
     detach: bool,
-    length: IdLength,
+    id_length: IdLength,
     context: &Context,
 ) -> CommandResult {
     if response.eval_id.is_none() {
@@ -91,10 +91,14 @@ pub async fn finish(
         return Ok(0);
     }
     println!();
-    let result = monitor::watch(context, &evaluation, length).await?;
+    let result = monitor::watch(context, &evaluation, id_length).await?;
     // After a deliberate failure with auto-revert, the exit code reflects the rollback.
-    match result.deployment.and_then(|rollout| rollout.rollback).filter(|_| response.reverted_job_version.is_some()) {
+    match result
+        .deployment
+        .and_then(|rollout| rollout.find_rollback)
+        .filter(|_| response.reverted_job_version.is_some())
+    {
         Some(status) => Ok(u8::from(status != DeploymentStatus::Successful)),
-        None => Ok(result.code()),
+        None => Ok(result.exit_code()),
     }
 }

@@ -28,19 +28,20 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Lists all deployments, for `deployment status` without an ID.
-pub async fn all(verbose: bool, filter: &str, output: Output, context: &Context) -> CommandResult {
+pub async fn list_all(verbose: bool, filter: &str, output: Output, context: &Context) -> CommandResult {
     list(&Args { filter: filter.to_owned(), verbose, output }, context).await
 }
 
 async fn list(args: &Args, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("retrieving deployments", &error);
+    let to_failure = |error: ApiError| Failure::request("retrieving deployments", &error);
     let request = Request::get("/v1/deployments").query("reverse", "true").query("filter", &args.filter);
-    let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
+    let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);
     }
-    let deployments: Option<Vec<_>> = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", deployment::table(&deployments.unwrap_or_default(), IdLength::of(args.verbose)));
+    let deployments: Option<Vec<_>> =
+        serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", deployment::table(&deployments.unwrap_or_default(), IdLength::from_verbose(args.verbose)));
     Ok(0)
 }

@@ -27,14 +27,14 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.deployment, "<deployment id>", "deployment promote")?;
-    let length = IdLength::of(args.verbose);
-    let deployment = find::deployment(&context, prefix, length).await?;
+    let prefix = arguments::exactly_one(&args.deployment, "<deployment id>", "deployment promote")?;
+    let id_length = IdLength::from_verbose(args.verbose);
+    let deployment = find::deployment(&context, prefix, id_length).await?;
     let context = find::with_namespace(&context, &deployment.namespace);
     let id = deployment.id.to_string();
-    let failed = |error: ApiError| Failure::request("promoting deployment", &error);
+    let to_failure = |error: ApiError| Failure::request("promoting deployment", &error);
     let body = DeploymentPromoteRequest { deployment_id: id.clone(), all: args.group.is_empty(), groups: args.group };
-    let request = Request::put(format!("/v1/deployment/promote/{id}")).json(&body).map_err(failed)?;
-    let response = context.client.call::<DeploymentUpdateResponse>(request).await.map_err(failed)?.value;
-    change::finish(&response, args.detach, length, &context).await
+    let request = Request::put(format!("/v1/deployment/promote/{id}")).json(&body).map_err(to_failure)?;
+    let response = context.client.call::<DeploymentUpdateResponse>(request).await.map_err(to_failure)?.value;
+    change::monitor_evaluation(&response, args.detach, id_length, &context).await
 }

@@ -36,9 +36,9 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    match arguments::optional(&args.deployment, "<deployment id>", "deployment status")? {
+    match arguments::at_most_one(&args.deployment, "<deployment id>", "deployment status")? {
         Some(prefix) => show(prefix, args.monitor, args.verbose, args.output, &context).await,
-        None => list::all(args.verbose, &args.filter, args.output, &context).await,
+        None => list::list_all(args.verbose, &args.filter, args.output, &context).await,
     }
 }
 
@@ -48,29 +48,29 @@ pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &C
 }
 
 async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context: &Context) -> CommandResult {
-    let length = IdLength::of(verbose);
-    let found = find::deployment(context, prefix, length).await?;
+    let id_length = IdLength::from_verbose(verbose);
+    let found = find::deployment(context, prefix, id_length).await?;
     let context = &find::with_namespace(context, &found.namespace);
     let id = found.id.to_string();
-    let failed = |error: ApiError| Failure::request("retrieving deployment", &error);
-    if output.is_raw() {
+    let to_failure = |error: ApiError| Failure::request("retrieving deployment", &error);
+    if output.is_machine_readable() {
         let value = context.client.call::<Value>(Request::get(format!("/v1/deployment/{id}"))).await;
-        print!("{}", output.render(&value.map_err(failed)?.value)?.unwrap_or_default());
+        print!("{}", output.render(&value.map_err(to_failure)?.value)?.unwrap_or_default());
         return Ok(0);
     }
     if watch {
-        println!("{}: Monitoring deployment {:?}", text::local(text::now()), length.id(&id));
-        let rollout = monitor::deployment(context, &id, length, "    ").await?;
+        println!("{}: Monitoring deployment {:?}", text::local_time(text::now()), id_length.format(&id));
+        let rollout = monitor::follow_deployment(context, &id, id_length, "    ").await?;
         print_ui_link(&found, context).await;
         return Ok(if rollout.status == DeploymentStatus::Successful { 0 } else { 1 });
     }
-    println!("{}", deployment::details(&found, length, context));
+    println!("{}", deployment::details(&found, id_length, context));
     if verbose {
         let request = Request::get(format!("/v1/deployment/allocations/{id}"));
-        let stubs = context.client.call::<Option<Vec<AllocationListStub>>>(request).await.map_err(failed)?.value;
+        let stubs = context.client.call::<Option<Vec<AllocationListStub>>>(request).await.map_err(to_failure)?.value;
         let mut stubs = stubs.unwrap_or_default();
         if !stubs.is_empty() {
-            allocations::newest_first(&mut stubs);
+            allocations::sort_newest_first(&mut stubs);
             println!("\n{}\n{}", context.bold("Allocations"), allocations::table(&stubs, true, text::now()));
         }
     }
@@ -80,8 +80,8 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
 
 async fn print_ui_link(found: &Deployment, context: &Context) {
     let job = match &*found.namespace {
-        "" | "default" => format!("/jobs/{}", nomadd_api::segment(&found.job_id)),
+        "" | "default" => format!("/jobs/{}", nomadd_api::encode_path_segment(&found.job_id)),
         namespace => hint::job_page(&found.job_id, namespace),
     };
-    hint::web_ui(context, "all deployments for this job", &format!("{job}/deployments")).await;
+    hint::print_web_ui_link(context, "all deployments for this job", &format!("{job}/deployments")).await;
 }

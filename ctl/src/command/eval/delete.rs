@@ -35,21 +35,21 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             if count == 0 {
                 return Err(Failure::new("failed to find any evals that matched filter criteria"));
             }
-            if !args.yes && !confirm::ask(&format!("Are you sure you want to delete {count} evals?"))? {
+            if !args.yes && !confirm::prompt(&format!("Are you sure you want to delete {count} evals?"))? {
                 println!("Cancelling eval deletion");
                 return Ok(0);
             }
             EvalDeleteRequest { filter: filter.to_owned(), ..EvalDeleteRequest::default() }
         }
         _ => {
-            let text = "This command takes either one argument or a filter: <evaluation> or -filter <expression>";
-            return Err(Failure::usage(text, "eval delete"));
+            let message = "This command takes either one argument or a filter: <evaluation> or -filter <expression>";
+            return Err(Failure::usage(message, "eval delete"));
         }
     };
-    let failed = |error: ApiError| Failure::request("deleting evaluations", &error);
-    let delete_request = Request::delete("/v1/evaluations").json(&request).map_err(failed)?;
-    let deleted = context.client.call::<Option<EvalDeleteResponse>>(delete_request).await.map_err(failed)?.value;
-    let count = deleted.map(|deleted| deleted.count).filter(|count| *count > 0);
+    let to_failure = |error: ApiError| Failure::request("deleting evaluations", &error);
+    let delete_request = Request::delete("/v1/evaluations").json(&request).map_err(to_failure)?;
+    let response = context.client.call::<Option<EvalDeleteResponse>>(delete_request).await.map_err(to_failure)?.value;
+    let count = response.map(|response| response.count).filter(|count| *count > 0);
     let count = count.unwrap_or_else(|| i64::try_from(request.eval_ids.len()).unwrap_or_default());
     println!("Successfully deleted {count} {}", if count == 1 { "evaluation" } else { "evaluations" });
     Ok(0)

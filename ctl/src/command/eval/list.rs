@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::hint;
 use crate::output::Output;
-use crate::show::evaluations::failures;
+use crate::show::evaluations::placement_failures_cell;
 use crate::table::Table;
 use crate::text::{IdLength, or_none};
 
@@ -47,27 +47,27 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("filter", &args.filter)
         .query("per_page", args.per_page.map(|count| count.to_string()).unwrap_or_default())
         .query("next_token", &args.page_token);
-    let failed = |error: ApiError| Failure::request("querying evaluations", &error);
-    let response = context.client.call::<Value>(request).await.map_err(failed)?;
-    if let Some(text) = args.output.render_complete(&response.value, Evaluation::complete)? {
+    let to_failure = |error: ApiError| Failure::request("querying evaluations", &error);
+    let response = context.client.call::<Value>(request).await.map_err(to_failure)?;
+    if let Some(text) = args.output.render_with_omitted_fields(&response.value, Evaluation::complete)? {
         print!("{text}");
         return Ok(0);
     }
     let evaluations: Option<Vec<Evaluation>> =
-        serde_json::from_value(response.value).map_err(|error| failed(ApiError::Decode(error)))?;
+        serde_json::from_value(response.value).map_err(|error| to_failure(ApiError::Decode(error)))?;
     let evaluations = evaluations.unwrap_or_default();
     match evaluations.is_empty() {
         true => println!("No evals found"),
-        false => println!("{}", table(&evaluations, IdLength::of(args.verbose))),
+        false => println!("{}", format_table(&evaluations, IdLength::from_verbose(args.verbose))),
     }
     let flags = [("job", args.job.as_str()), ("status", &args.status), ("filter", &args.filter)];
-    page::print_next("eval list", &flags, args.per_page, &response.meta.next_token, &context);
-    hint::web_ui(&context, "evaluations", "/evaluations").await;
+    page::print_next_page_command("eval list", &flags, args.per_page, &response.meta.next_token, &context);
+    hint::print_web_ui_link(&context, "evaluations", "/evaluations").await;
     Ok(0)
 }
 
 /// Formats evaluations as a table, in the given order.
-pub fn table(evaluations: &[Evaluation], length: IdLength) -> String {
+pub fn format_table(evaluations: &[Evaluation], id_length: IdLength) -> String {
     let mut table = Table::new(&[
         "ID",
         "Priority",
@@ -79,16 +79,16 @@ pub fn table(evaluations: &[Evaluation], length: IdLength) -> String {
         "Placement Failures",
     ]);
     for evaluation in evaluations {
-        table.row([
-            length.id(evaluation.id),
+        table.add_row([
+            id_length.format(evaluation.id),
             evaluation.priority.to_string(),
             evaluation.triggered_by.to_string(),
             evaluation.job_id.to_string(),
             evaluation.namespace.to_string(),
-            or_none(&length.id(evaluation.node_id)).to_owned(),
+            or_none(&id_length.format(evaluation.node_id)).to_owned(),
             evaluation.status.to_string(),
-            failures(evaluation).to_owned(),
+            placement_failures_cell(evaluation).to_owned(),
         ]);
     }
-    table.text()
+    table.render()
 }

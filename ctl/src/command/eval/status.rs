@@ -8,9 +8,9 @@ use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::show::evaluations::failures;
+use crate::show::evaluations::placement_failures_cell;
 use crate::show::placement;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength, or_none};
 use crate::{hint, monitor};
 
@@ -35,7 +35,7 @@ pub struct EvaluationView {
     /// The evaluation.
     pub evaluation: Evaluation,
     /// The previous, next and blocked evaluations.
-    pub related: Vec<EvaluationStub>,
+    pub related_evals: Vec<EvaluationStub>,
     /// The allocations that it placed or updated.
     pub allocations: Vec<AllocationListStub>,
 }
@@ -52,67 +52,67 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 /// Shows the object for the top-level `status` command, which passes only an ID.
 pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args { evaluation: Vec::new(), monitor: false, verbose, output };
-    show(&args, arguments::one(&[prefix.to_owned()], "<evaluation>", "status")?, context).await
+    show(&args, arguments::exactly_one(&[prefix.to_owned()], "<evaluation>", "status")?, context).await
 }
 
 async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
-    let length = IdLength::of(args.verbose);
-    let found = find::evaluation(context, prefix, length).await?;
+    let id_length = IdLength::from_verbose(args.verbose);
+    let found = find::evaluation(context, prefix, id_length).await?;
     let context = &find::with_namespace(context, &found.namespace);
     let id = found.id.to_string();
     if args.monitor {
-        return monitor::evaluation(context, &id, length).await;
+        return monitor::follow_evaluation(context, &id, id_length).await;
     }
-    let failed = |error: ApiError| Failure::request("querying evaluation", &error);
+    let to_failure = |error: ApiError| Failure::request("querying evaluation", &error);
     let request = Request::get(format!("/v1/evaluation/{id}")).query("related", "true");
-    let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
-    if let Some(text) = args.output.render_complete(&value, Evaluation::complete)? {
+    let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
+    if let Some(text) = args.output.render_with_omitted_fields(&value, Evaluation::complete)? {
         print!("{text}");
         return Ok(0);
     }
     let related = serde_json::from_value::<Option<Vec<EvaluationStub>>>(value["RelatedEvals"].clone());
-    let related = related.map_err(|error| failed(ApiError::Decode(error)))?.unwrap_or_default();
-    let evaluation = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
+    let related = related.map_err(|error| to_failure(ApiError::Decode(error)))?.unwrap_or_default();
+    let evaluation = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
     let request = Request::get(format!("/v1/evaluation/{id}/allocations"));
     let response = context.client.call::<Option<_>>(request).await;
     let response = response.map_err(|error| Failure::request("querying related allocations", &error))?;
-    let view = EvaluationView { evaluation, related, allocations: response.value.unwrap_or_default() };
-    println!("{}", text(&view, args.verbose, context, text::now()));
-    hint::web_ui(context, "evaluation details", &format!("/evaluations?currentEval={id}")).await;
+    let view = EvaluationView { evaluation, related_evals: related, allocations: response.value.unwrap_or_default() };
+    println!("{}", format_status(&view, args.verbose, context, text::now()));
+    hint::print_web_ui_link(context, "evaluation details", &format!("/evaluations?currentEval={id}")).await;
     Ok(0)
 }
 
 /// Formats all sections, separated by empty lines.
-fn text(view: &EvaluationView, verbose: bool, context: &Context, now: Time) -> String {
-    let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    let mut parts = vec![block(view, verbose, now)];
-    parts.extend(related(view, verbose).map(|table| titled("Related Evaluations", table)));
-    parts.extend(annotations(view, verbose).map(|table| titled("Plan Annotations", table)));
+fn format_status(view: &EvaluationView, verbose: bool, context: &Context, now: Time) -> String {
+    let section = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
+    let mut parts = vec![format_summary(view, verbose, now)];
+    parts.extend(format_related(view, verbose).map(|table| section("Related Evaluations", table)));
+    parts.extend(format_annotations(view, verbose).map(|table| section("Plan Annotations", table)));
     if !view.evaluation.failed_tg_allocs.is_empty() {
         let groups = view.evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
             format!("{}\n{}", placement::headline(group, metric), placement::reasons(metric, "  ").join("\n"))
         });
-        parts.push(titled("Failed Placements", groups.collect::<Vec<_>>().join("\n\n")));
+        parts.push(section("Failed Placements", groups.collect::<Vec<_>>().join("\n\n")));
     }
     if !view.allocations.is_empty() {
-        parts.push(titled("Placed Allocations", placed(&view.allocations, verbose, now)));
+        parts.push(section("Placed Allocations", format_placed_allocations(&view.allocations, verbose, now)));
     }
     parts.join("\n\n")
 }
 
-fn block(view: &EvaluationView, verbose: bool, now: Time) -> String {
+fn format_summary(view: &EvaluationView, verbose: bool, now: Time) -> String {
     let evaluation = &view.evaluation;
-    let length = IdLength::of(verbose);
+    let id_length = IdLength::from_verbose(verbose);
     let format_time = |nanoseconds: i64| match verbose {
-        true => text::local(Time(nanoseconds)),
-        false => text::ago(Time(nanoseconds), now),
+        true => text::local_time(Time(nanoseconds)),
+        false => text::relative_time(Time(nanoseconds), now),
     };
     let description = match evaluation.status_description.as_str() {
         "" => evaluation.status.to_string(),
         text => text.to_owned(),
     };
-    let mut block = Block::new()
-        .with("ID", length.id(evaluation.id))
+    let mut block = KeyValueBlock::new()
+        .with("ID", id_length.format(evaluation.id))
         .with("Create Time", format_time(evaluation.create_time))
         .with("Modify Time", format_time(evaluation.modify_time))
         .with("Status", evaluation.status)
@@ -122,36 +122,36 @@ fn block(view: &EvaluationView, verbose: bool, now: Time) -> String {
         .with("Job ID", &evaluation.job_id)
         .with("Namespace", &evaluation.namespace);
     if evaluation.node_id.is_some() {
-        block.put("Node ID", length.id(evaluation.node_id));
+        block.add("Node ID", id_length.format(evaluation.node_id));
     }
-    block.put("Priority", evaluation.priority);
-    block.put("Placement Failures", failures(evaluation));
+    block.add("Priority", evaluation.priority);
+    block.add("Placement Failures", placement_failures_cell(evaluation));
     if evaluation.wait_until != Time::default() {
-        block.put("Wait Until", format_time(evaluation.wait_until.0));
+        block.add("Wait Until", format_time(evaluation.wait_until.0));
     }
-    block.put("Previous Eval", length.id(evaluation.previous_eval));
-    block.put("Next Eval", length.id(evaluation.next_eval));
-    block.put("Blocked Eval", length.id(evaluation.blocked_eval));
-    block.text()
+    block.add("Previous Eval", id_length.format(evaluation.previous_eval));
+    block.add("Next Eval", id_length.format(evaluation.next_eval));
+    block.add("Blocked Eval", id_length.format(evaluation.blocked_eval));
+    block.render()
 }
 
-fn related(view: &EvaluationView, verbose: bool) -> Option<String> {
-    let length = IdLength::of(verbose);
+fn format_related(view: &EvaluationView, verbose: bool) -> Option<String> {
+    let id_length = IdLength::from_verbose(verbose);
     let mut table = Table::new(&["ID", "Priority", "Triggered By", "Node ID", "Status", "Description"]);
-    for evaluation in &view.related {
-        table.row([
-            length.id(evaluation.id),
+    for evaluation in &view.related_evals {
+        table.add_row([
+            id_length.format(evaluation.id),
             evaluation.priority.to_string(),
             evaluation.triggered_by.to_string(),
-            or_none(&length.id(evaluation.node_id)).to_owned(),
+            or_none(&id_length.format(evaluation.node_id)).to_owned(),
             evaluation.status.to_string(),
             or_none(&evaluation.status_description).to_owned(),
         ]);
     }
-    (!table.is_empty()).then(|| table.text())
+    (!table.is_empty()).then(|| table.render())
 }
 
-fn annotations(view: &EvaluationView, verbose: bool) -> Option<String> {
+fn format_annotations(view: &EvaluationView, verbose: bool) -> Option<String> {
     let updates = &view.evaluation.plan_annotations.as_ref()?.desired_tg_updates;
     let mut header = vec!["Task Group", "Ignore", "Place", "Stop", "InPlace", "Destructive"];
     if verbose {
@@ -179,28 +179,28 @@ fn annotations(view: &EvaluationView, verbose: bool) -> Option<String> {
         ];
         let mut row = vec![group.clone()];
         row.extend(counts.iter().chain(verbose_counts.iter().filter(|_| verbose)).map(u64::to_string));
-        table.row(row);
+        table.add_row(row);
     }
-    (!table.is_empty()).then(|| table.text())
+    (!table.is_empty()).then(|| table.render())
 }
 
 /// Formats the placed allocations. Times are relative even with `verbose`.
-fn placed(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
-    let length = IdLength::of(verbose);
+fn format_placed_allocations(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
+    let id_length = IdLength::from_verbose(verbose);
     let mut table = Table::new(&["ID", "Node ID", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]);
     for allocation in allocations {
-        table.row([
-            length.id(allocation.id),
-            length.id(allocation.node_id),
+        table.add_row([
+            id_length.format(allocation.id),
+            id_length.format(allocation.node_id),
             allocation.task_group.to_string(),
             allocation.job_version.to_string(),
             allocation.desired_status.to_string(),
             allocation.client_status.to_string(),
-            text::ago(Time(allocation.create_time), now),
-            text::ago(Time(allocation.modify_time), now),
+            text::relative_time(Time(allocation.create_time), now),
+            text::relative_time(Time(allocation.modify_time), now),
         ]);
     }
-    table.text()
+    table.render()
 }
 
 #[cfg(test)]

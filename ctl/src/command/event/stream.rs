@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::command::alloc::stream::{self, Destination};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 
 /// Arguments of `event stream`.
 #[derive(Debug, clap::Args)]
@@ -63,30 +63,31 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 async fn follow(args: &Args, context: &Context) -> CommandResult {
-    let failed = |error: nomadd_api::ApiError| Failure::new(format!("Error following events: {}", chain(&error)));
+    let to_failure =
+        |error: nomadd_api::ApiError| Failure::new(format!("Error following events: {}", format_error_chain(&error)));
     let mut request = Request::get("/v1/event/stream").query("index", args.index.unwrap_or_default());
     for topic in &args.topic {
         request = request.query("topic", topic);
     }
-    let mut lines = context.client.lines(request).await.map_err(failed)?;
-    while let Some(line) = lines.next().await.map_err(failed)? {
+    let mut lines = context.client.lines(request).await.map_err(to_failure)?;
+    while let Some(line) = lines.next().await.map_err(to_failure)? {
         let value: Value = serde_json::from_str(&line)
             .map_err(|error| Failure::new(format!("Error following events: the line {line:?} is not JSON: {error}")))?;
         if let Some(error) = value["Error"].as_str() {
             return Err(Failure::new(format!("Error following events: {error}")));
         }
-        let printed = match &value["Events"] {
+        let output = match &value["Events"] {
             Value::Array(_) if args.json => format!("{line}\n"),
-            Value::Array(events) => events.iter().map(text).collect(),
+            Value::Array(events) => events.iter().map(format_event).collect(),
             _ => continue,
         };
-        stream::put(Destination::Stdout, printed.as_bytes())?;
+        stream::write_output(Destination::Stdout, output.as_bytes())?;
     }
     Err(Failure::new("Error following events: the agent closed the stream"))
 }
 
 /// Formats an event as `INDEX  TOPIC  TYPE  KEY  DETAILS`.
-fn text(event: &Value) -> String {
+fn format_event(event: &Value) -> String {
     let event_field = |name: &str| event[name].as_str().unwrap_or_default();
     let object = &event["Payload"][match event_field("Topic") {
         "CSIVolume" | "HostVolume" => "Volume",
@@ -153,7 +154,7 @@ mod tests {
         let event = json!({"Index": 12, "Topic": "Allocation", "Type": "AllocationUpdated", "Key": "a1", "Namespace": "default",
             "Payload": {"Allocation": {"JobID": "web", "Name": "web.g[0]", "TaskGroup": "g", "ClientStatus": "running", "DesiredStatus": "run"}}});
         assert_eq!(
-            super::text(&event),
+            super::format_event(&event),
             "      12  Allocation  AllocationUpdated              default/a1  job=web group=g desired=run client=running\n"
         );
     }

@@ -3,9 +3,9 @@
 use nomadd_api::Request;
 use nomadd_model::JobAction;
 
-use super::read;
-use crate::command::alloc::choose::{self, SelectedAllocation, Selector};
+use super::requests;
 use crate::command::alloc::exec::Session;
+use crate::command::alloc::select::{self, SelectedAllocation, Selector};
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -34,7 +34,7 @@ pub struct Args {
 
 /// Runs the action and returns its exit code.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let name = arguments::one(&args.action, "<action>", "job action")?;
+    let name = arguments::exactly_one(&args.action, "<action>", "job action")?;
     let allocation = match &args.alloc {
         Some(prefix) => Some(find::allocation(&context, prefix, IdLength::Short).await?),
         None => None,
@@ -42,7 +42,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let job = args.job.as_deref().or(allocation.as_ref().map(|allocation| &*allocation.job_id));
     let job = job.ok_or_else(|| Failure::usage("A job ID is required: name it with -job", "job action"))?;
     let context = find::with_namespace(&context, allocation.as_ref().map_or("", |allocation| &*allocation.namespace));
-    let (resolved, context) = read::job(job, &context).await?;
+    let (resolved, context) = requests::resolve_job(job, &context).await?;
     let mut group = args.group.clone();
     if let Some(allocation) = &allocation {
         if *allocation.job_id != *resolved.id || !(group.is_empty() || *allocation.task_group == *group) {
@@ -55,15 +55,15 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let mut task = args.task.clone();
     if task.is_empty() || group.is_empty() {
         let request = Request::get(resolved.path("/actions"));
-        let actions: Option<Vec<JobAction>> = read::get(&context, request, "listing actions").await?;
+        let actions: Option<Vec<JobAction>> = requests::call(&context, request, "listing actions").await?;
         let actions = actions.unwrap_or_default();
-        let action = select(&actions, name, &group, &task)?;
+        let action = find_action(&actions, name, &group, &task)?;
         (group, task) = (action.task_group_name.to_string(), action.task_name.to_string());
     }
     let selector = Selector { prefix: &resolved.id, by_job: true, group: &group, task: &task, wait: false };
     let selected = match allocation {
         Some(allocation) => SelectedAllocation { id: allocation.id.to_string(), client: context.client.clone() },
-        None => choose::select_in_job(&context, selector).await?,
+        None => select::select_in_job(&context, selector).await?,
     };
     let request = Request::get(resolved.path("/action"))
         .query("action", name)
@@ -71,15 +71,15 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("group", group)
         .query("task", &task);
     match args.session.run(&context.client, request, &context, "job action").await {
-        Err(failure) => Err(selected.explain(&task, failure).await),
+        Err(failure) => Err(selected.annotate_failure(&task, failure).await),
         result => result,
     }
 }
 
 /// Finds the one action with this name. An empty group or task matches any.
-fn select<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str) -> Result<&'a JobAction, Failure> {
-    let matches_filter = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
-    let is_wanted = |action: &&JobAction| {
+fn find_action<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str) -> Result<&'a JobAction, Failure> {
+    let matches_filter = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
+    let is_match = |action: &&JobAction| {
         action.name == name && matches_filter(group, &action.task_group_name) && matches_filter(task, &action.task_name)
     };
     let list = |actions: &mut dyn Iterator<Item = &JobAction>| -> String {
@@ -88,7 +88,7 @@ fn select<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str) -> 
         };
         actions.map(line).collect()
     };
-    match actions.iter().filter(is_wanted).collect::<Vec<_>>().as_slice() {
+    match actions.iter().filter(is_match).collect::<Vec<_>>().as_slice() {
         [only] => Ok(only),
         [] if actions.is_empty() => {
             Err(Failure::new(format!("Action {name:?} not found: the job declares no actions")))
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn group_and_task_are_needed_only_where_the_name_is_ambiguous() {
+    fn group_and_task_are_required_only_for_an_ambiguous_name() {
         let action = |name: &str, group: &str| JobAction {
             name: name.to_owned(),
             task_group_name: group.into(),
@@ -114,9 +114,9 @@ mod tests {
             ..JobAction::default()
         };
         let actions = [action("flush", "a"), action("flush", "b"), action("dump", "b")];
-        assert_eq!(select(&actions, "dump", "", "").unwrap(), &actions[2]);
-        assert_eq!(select(&actions, "flush", "b", "").unwrap(), &actions[1]);
-        assert!(select(&actions, "flush", "", "t").unwrap_err().message.starts_with("Several tasks"));
-        assert!(select(&actions, "dump", "a", "").unwrap_err().message.contains("\"dump\" in group \"b\""));
+        assert_eq!(find_action(&actions, "dump", "", "").unwrap(), &actions[2]);
+        assert_eq!(find_action(&actions, "flush", "b", "").unwrap(), &actions[1]);
+        assert!(find_action(&actions, "flush", "", "t").unwrap_err().message.starts_with("Several tasks"));
+        assert!(find_action(&actions, "dump", "a", "").unwrap_err().message.contains("\"dump\" in group \"b\""));
     }
 }

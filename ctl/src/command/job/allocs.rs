@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use serde_json::Value;
 
-use super::read;
+use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::CommandResult;
@@ -28,16 +28,16 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job allocs")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
-    if args.output.is_raw() {
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job allocs")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    if args.output.is_machine_readable() {
         let request = Request::get(resolved.path("/allocations")).query("all", if args.all { "true" } else { "" });
-        let mut value: Value = read::get(&context, request, "retrieving allocations").await?;
-        allocations::newest_first_json(&mut value);
+        let mut value: Value = requests::call(&context, request, "retrieving allocations").await?;
+        allocations::sort_json_newest_first(&mut value);
         print!("{}", args.output.render(&value)?.unwrap_or_default());
         return Ok(0);
     }
-    let list = read::allocations(&resolved, &context, args.all).await?;
+    let list = requests::fetch_allocations(&resolved, &context, args.all).await?;
     println!("{}", allocations::table(&list, args.verbose, text::now()));
     Ok(0)
 }

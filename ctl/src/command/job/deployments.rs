@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::Deployment;
 use serde_json::Value;
 
-use super::read;
+use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -32,12 +32,12 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job deployments")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
-    let length = IdLength::of(args.verbose);
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job deployments")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    let id_length = IdLength::from_verbose(args.verbose);
     let subpath = if args.latest { "/deployment" } else { "/deployments" };
     let request = Request::get(resolved.path(subpath)).query("all", if args.all { "true" } else { "" });
-    let value: Value = read::get(&context, request, "retrieving deployments").await?;
+    let value: Value = requests::call(&context, request, "retrieving deployments").await?;
     if let Some(rendered) = args.output.render(&value)? {
         print!("{rendered}");
         return Ok(0);
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.latest {
         let newest: Option<Deployment> = serde_json::from_value(value).map_err(decode_failure)?;
         match newest {
-            Some(newest) => println!("{}", deployment::details(&newest, length, &context)),
+            Some(newest) => println!("{}", deployment::details(&newest, id_length, &context)),
             None => println!("No deployment found"),
         }
         return Ok(0);
@@ -54,6 +54,6 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let list: Option<Vec<Deployment>> = serde_json::from_value(value).map_err(decode_failure)?;
     let mut list = list.unwrap_or_default();
     list.sort_by_key(|deployment| std::cmp::Reverse(deployment.create_index));
-    println!("{}", deployment::table(&list, length));
+    println!("{}", deployment::table(&list, id_length));
     Ok(0)
 }

@@ -7,9 +7,9 @@ use nomadd_model::{Bytes, JobDispatchRequest, JobDispatchResponse};
 
 use super::{resolve, wait};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::input::{self, InputError};
-use crate::table::Block;
+use crate::table::KeyValueBlock;
 use crate::text::IdLength;
 use crate::{hint, monitor};
 
@@ -20,7 +20,8 @@ const MAX_INPUT_BYTES: usize = 1 << 20;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Job ID, optionally followed by the payload file (- for standard input)
-    words: Vec<String>,
+    #[arg(value_name = "JOB [PAYLOAD]")]
+    positionals: Vec<String>,
     /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
@@ -46,7 +47,7 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (prefix, source) = match args.words.as_slice() {
+    let (prefix, source) = match args.positionals.as_slice() {
         [job] => (job, None),
         [job, source] => (job, Some(source.as_str())),
         _ => {
@@ -57,13 +58,13 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
     };
     let mut meta = BTreeMap::new();
-    for word in &args.meta {
+    for pair in &args.meta {
         let (key, value) =
-            word.split_once('=').ok_or_else(|| Failure::new(format!("Error parsing meta value: {word}")))?;
+            pair.split_once('=').ok_or_else(|| Failure::new(format!("Error parsing meta value: {pair}")))?;
         meta.insert(key.to_owned(), value.to_owned());
     }
-    let payload = source.map(read).transpose()?.unwrap_or_default();
-    let resolved = resolve::parent(&context.client, prefix, "parameterized", |job| job.parameterized_job).await?;
+    let payload = source.map(read_payload).transpose()?.unwrap_or_default();
+    let resolved = resolve::parent_job(&context.client, prefix, "parameterized", |job| job.parameterized_job).await?;
     let context = Context { client: resolved.client.clone(), ..context };
     let body = JobDispatchRequest {
         id_prefix_template: args.id_prefix_template,
@@ -72,34 +73,36 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         payload: Bytes(payload),
         priority: args.priority,
     };
-    let failed = |error: nomadd_api::ApiError| Failure::new(format!("Failed to dispatch job: {}", chain(&error)));
+    let to_failure =
+        |error: nomadd_api::ApiError| Failure::new(format!("Failed to dispatch job: {}", format_error_chain(&error)));
     let request = Request::put(resolved.path("/dispatch")).query("idempotency_token", args.idempotency_token);
-    let request = request.json(&body).map_err(failed)?;
-    let response = context.client.call::<JobDispatchResponse>(request).await.map_err(failed)?.value;
-    let length = IdLength::of(args.verbose);
-    let mut block = Block::new().with("Dispatched Job ID", &response.dispatched_job_id);
+    let request = request.json(&body).map_err(to_failure)?;
+    let response = context.client.call::<JobDispatchResponse>(request).await.map_err(to_failure)?.value;
+    let id_length = IdLength::from_verbose(args.verbose);
+    let mut block = KeyValueBlock::new().with("Dispatched Job ID", &response.dispatched_job_id);
     if response.eval_id.is_some() {
-        block.put("Evaluation ID", length.id(response.eval_id));
+        block.add("Evaluation ID", id_length.format(response.eval_id));
     }
-    println!("{}", block.text());
+    println!("{}", block.render());
     if args.detach || (response.eval_id.is_none() && !args.wait) {
         return Ok(0);
     }
     println!();
-    hint::web_ui(&context, "this job", &hint::job_page(&response.dispatched_job_id, context.namespace())).await;
+    hint::print_web_ui_link(&context, "this job", &hint::job_page(&response.dispatched_job_id, context.namespace()))
+        .await;
     // A repeated idempotency token gives no evaluation, but the job of the first dispatch can still be awaited.
     let code = match response.eval_id.is_some() {
-        true => monitor::evaluation(&context, &response.eval_id.to_string(), length).await?,
+        true => monitor::follow_evaluation(&context, &response.eval_id.to_string(), id_length).await?,
         false => 0,
     };
     if args.wait && code == 0 {
-        return wait::wait(&context, &response.dispatched_job_id, response.job_create_index).await;
+        return wait::wait_for_outcome(&context, &response.dispatched_job_id, response.job_create_index).await;
     }
     Ok(code)
 }
 
-fn read(source: &str) -> Result<Vec<u8>, Failure> {
-    input::bytes(source, MAX_INPUT_BYTES).map_err(|error| match error {
+fn read_payload(source: &str) -> Result<Vec<u8>, Failure> {
+    input::read_bytes(source, MAX_INPUT_BYTES).map_err(|error| match error {
         InputError::Content(_) => {
             Failure::new(format!("Error reading input data: {source}: a payload is limited to 16384 bytes"))
         }

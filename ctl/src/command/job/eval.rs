@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::{EvalOptions, JobEvaluateRequest, JobRegisterResponse};
 
-use super::read;
+use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::CommandResult;
@@ -28,19 +28,19 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job eval")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job eval")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let body = JobEvaluateRequest {
         eval_options: EvalOptions { force_reschedule: args.force_reschedule },
         job_id: resolved.id.clone(),
         ..JobEvaluateRequest::default()
     };
     let response: JobRegisterResponse =
-        read::send(&context, Request::put(resolved.path("/evaluate")), &body, "evaluating job").await?;
-    let length = IdLength::of(args.verbose);
+        requests::call_with_body(&context, Request::put(resolved.path("/evaluate")), &body, "evaluating job").await?;
+    let id_length = IdLength::from_verbose(args.verbose);
     if args.detach {
-        println!("Created eval ID: {:?} ", length.id(response.eval_id));
+        println!("Created eval ID: {:?} ", id_length.format(response.eval_id));
         return Ok(0);
     }
-    monitor::evaluation(&context, &response.eval_id.to_string(), length).await
+    monitor::follow_evaluation(&context, &response.eval_id.to_string(), id_length).await
 }

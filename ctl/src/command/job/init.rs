@@ -34,19 +34,19 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if Path::new(path).exists() {
         return Err(Failure::new(format!("Job '{path}' already exists")));
     }
-    let text = example::job(example::Workload::for_drivers(&drivers(&context).await), args.short);
-    let failed = |error: std::io::Error| match error.kind() {
+    let text = example::job_file(example::Workload::for_drivers(&healthy_drivers(&context).await), args.short);
+    let to_failure = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failure::new(format!("Job '{path}' already exists")),
         _ => Failure::new(format!("Failed to write '{path}': {error}")),
     };
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(failed)?;
+    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(to_failure)?;
+    file.write_all(text.as_bytes()).map_err(to_failure)?;
     println!("Example job file written to {path}");
     Ok(0)
 }
 
 /// Returns the healthy drivers of ready nodes, or none if no agent responds.
-async fn drivers(context: &Context) -> BTreeSet<String> {
+async fn healthy_drivers(context: &Context) -> BTreeSet<String> {
     let result = context.client.call::<Option<Vec<NodeListStub>>>(Request::get("/v1/nodes")).await;
     let nodes = result.ok().and_then(|response| response.value).unwrap_or_default();
     let ready = nodes.into_iter().filter(|node| node.status == NodeStatus::Ready);

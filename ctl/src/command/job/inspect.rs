@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::resolve;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, command};
+use crate::failure::{CommandResult, Failure, suggested_command};
 use crate::output::Output;
 
 /// Arguments of `job inspect`.
@@ -30,9 +30,9 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job inspect")?;
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job inspect")?;
     let resolved = resolve::job(&context.client, prefix).await?;
-    let failed = |error: &nomadd_api::ApiError| Failure::request("inspecting job", error);
+    let to_failure = |error: &nomadd_api::ApiError| Failure::request("inspecting job", error);
     if args.hcl {
         let version = match args.version {
             Some(version) => version,
@@ -41,34 +41,42 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                     .client
                     .call::<Value>(Request::get(resolved.path("")))
                     .await
-                    .map_err(|error| failed(&error))?;
+                    .map_err(|error| to_failure(&error))?;
                 job.value["Version"].as_u64().unwrap_or_default()
             }
         };
         let request = Request::get(resolved.path("/submission")).query("version", version);
-        let submission: JobSubmission = resolved.client.call(request).await.map_err(|error| failed(&error))?.value;
+        let submission: JobSubmission = resolved.client.call(request).await.map_err(|error| to_failure(&error))?.value;
         if args.with_vars {
-            print!("{}", variables(&submission));
+            print!("{}", format_variables(&submission));
         }
         print!("{}", submission.source);
         return Ok(0);
     }
     let job = match args.version {
         None => {
-            resolved.client.call::<Value>(Request::get(resolved.path(""))).await.map_err(|error| failed(&error))?.value
+            resolved
+                .client
+                .call::<Value>(Request::get(resolved.path("")))
+                .await
+                .map_err(|error| to_failure(&error))?
+                .value
         }
         Some(version) => {
             let mut response: Value = resolved
                 .client
                 .call(Request::get(resolved.path("/versions")))
                 .await
-                .map_err(|error| failed(&error))?
+                .map_err(|error| to_failure(&error))?
                 .value;
             let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
             let matching = versions.into_iter().find(|job| job["Version"] == version);
             matching.ok_or_else(|| {
-                let history =
-                    command("job history", &resolved.client.namespace, &crate::text::shell_word(&resolved.id));
+                let history = suggested_command(
+                    "job history",
+                    &resolved.client.namespace,
+                    &crate::text::shell_quote(&resolved.id),
+                );
                 Failure::new(format!(
                     "Error inspecting job: job {:?} has no version {version}: '{history}' lists the retained versions",
                     resolved.id
@@ -78,7 +86,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     // The default output is wrapped in "Job", so that it can be registered again. With a format flag it is the bare
     // job.
-    let rendered = match args.output.is_raw() {
+    let rendered = match args.output.is_machine_readable() {
         true => args.output.render(&job)?,
         false => Output { json: true, ..Output::default() }.render(&json!({ "Job": job }))?,
     };
@@ -87,7 +95,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Formats the variables of a submission as a variable file.
-fn variables(submission: &JobSubmission) -> String {
+fn format_variables(submission: &JobSubmission) -> String {
     let mut text = submission.variables.clone();
     for (name, value) in &submission.variable_flags {
         text.push_str(&format!("{name} = {}\n", Value::from(value.as_str())));

@@ -18,8 +18,8 @@ use regex::{Regex, RegexBuilder};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use self::reader::Reader;
-use super::read;
+use self::reader::LogReader;
+use super::requests;
 use super::resolve::{self, ResolvedJob};
 use crate::command::arguments;
 use crate::context::Context;
@@ -54,7 +54,7 @@ pub struct Args {
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
     /// Show only lines that match this regular expression; start it with (?i) to ignore case
-    #[arg(long, value_name = "PATTERN", value_parser = pattern, allow_hyphen_values = true)]
+    #[arg(long, value_name = "PATTERN", value_parser = parse_pattern, allow_hyphen_values = true)]
     grep: Option<Regex>,
     /// Show only lines since this time: 10m, 14:30, yesterday, "2026-12-18 14:30" (reads the journal)
     #[arg(long, value_name = "TIME", value_parser = time_arg::parse, allow_hyphen_values = true)]
@@ -71,23 +71,23 @@ pub struct Args {
 }
 
 /// Compiles the `-grep` pattern, with a limit on its memory use.
-fn pattern(text: &str) -> Result<Regex, String> {
+fn parse_pattern(text: &str) -> Result<Regex, String> {
     RegexBuilder::new(text).size_limit(1 << 20).build().map_err(|error| error.to_string())
 }
 
 /// One log of one task.
 #[derive(Clone, Debug)]
-struct Log {
+struct TaskLog {
     allocation: AllocationId,
     task: String,
     kind: &'static str,
-    prefix: String,
-    pattern: Option<Regex>,
+    line_prefix: String,
+    grep: Option<Regex>,
 }
 
-impl Log {
-    fn wants(&self, line: &str) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(line))
+impl TaskLog {
+    fn matches_pattern(&self, line: &str) -> bool {
+        self.grep.as_ref().is_none_or(|pattern| pattern.is_match(line))
     }
 }
 
@@ -101,27 +101,27 @@ const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::f
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job logs")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
-    let last = (args.tail || args.lines.is_some()).then(|| args.lines.unwrap_or(10));
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job logs")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    let tail_lines = (args.tail || args.lines.is_some()).then(|| args.lines.unwrap_or(10));
     if args.journal || args.since.is_some() || args.until.is_some() {
-        return journal::run(&args, last, &resolved, &context).await;
+        return journal::run(&args, tail_lines, &resolved, &context).await;
     }
     if args.group.is_some() || args.task.is_some() {
-        let job = read::get(&context, Request::get(resolved.path("")), "querying job").await?;
-        let allocations = read::allocations(&resolved, &context, false).await?;
-        super::names::check(&job, &allocations, args.group.as_deref().as_slice(), args.task.as_deref().as_slice())?;
+        let job = requests::call(&context, Request::get(resolved.path("")), "querying job").await?;
+        let allocations = requests::fetch_allocations(&resolved, &context, false).await?;
+        super::names::validate(&job, &allocations, args.group.as_deref().as_slice(), args.task.as_deref().as_slice())?;
     }
     if args.follow {
-        let mut open: BTreeSet<(AllocationId, String, &'static str)> = BTreeSet::new();
-        let mut last = last;
+        let mut opened_logs: BTreeSet<(AllocationId, String, &'static str)> = BTreeSet::new();
+        let mut tail_lines = tail_lines;
         let completion = follow(&resolved, &context, DRAIN_TIMEOUT, |allocations, log_streams| {
             // Only logs that exist at the start are tailed. Later ones are shown in full.
-            let last = last.take();
-            for log in allocations.iter().rev().flat_map(|allocation| logs(allocation, &args, &context)) {
-                if open.insert((log.allocation, log.task.clone(), log.kind)) {
-                    let reader = Reader::new(context.client.clone(), log, last, true);
-                    log_streams.streams.spawn(copy(reader, log_streams.printer.clone()));
+            let tail_lines = tail_lines.take();
+            for log in allocations.iter().rev().flat_map(|allocation| select_logs(allocation, &args, &context)) {
+                if opened_logs.insert((log.allocation, log.task.clone(), log.kind)) {
+                    let reader = LogReader::new(context.client.clone(), log, tail_lines, true);
+                    log_streams.streams.spawn(copy_lines(reader, log_streams.printer.clone()));
                 }
             }
         });
@@ -130,12 +130,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             false => Err(Failure::new("Some logs could not be read completely")),
         };
     }
-    let mut allocations = read::allocations(&resolved, &context, false).await?;
+    let mut allocations = requests::fetch_allocations(&resolved, &context, false).await?;
     allocations.reverse();
     let (mut count, mut interrupted) = (0, 0);
-    for log in allocations.iter().flat_map(|allocation| logs(allocation, &args, &context)) {
+    for log in allocations.iter().flat_map(|allocation| select_logs(allocation, &args, &context)) {
         count += 1;
-        let mut reader = Reader::new(context.client.clone(), log, last, false);
+        let mut reader = LogReader::new(context.client.clone(), log, tail_lines, false);
         loop {
             match reader.next().await {
                 Ok(Some(line)) => println!("{line}"),
@@ -175,7 +175,7 @@ async fn follow(
     resolved: &ResolvedJob,
     context: &Context,
     idle_timeout: Duration,
-    mut open: impl FnMut(&[AllocationListStub], &mut LogStreams),
+    mut open_streams: impl FnMut(&[AllocationListStub], &mut LogStreams),
 ) -> Result<bool, Failure> {
     let (printer, mut line_queue) = mpsc::channel::<String>(LINE_QUEUE_LEN);
     let mut log_streams = LogStreams { streams: JoinSet::new(), printer };
@@ -194,7 +194,7 @@ async fn follow(
             Err(_) if !log_streams.streams.is_empty() => (Vec::new(), 0),
             response => response?,
         };
-        open(&allocations, &mut log_streams);
+        open_streams(&allocations, &mut log_streams);
         let all_terminal = allocations.iter().all(|allocation| allocation.client_status.is_terminal());
         if response_index > 0 && all_terminal && is_dead(resolved).await {
             if log_streams.streams.is_empty() {
@@ -220,7 +220,7 @@ async fn follow(
 
 /// Whether the job is dead or purged, so that it gets no more allocations.
 async fn is_dead(resolved: &ResolvedJob) -> bool {
-    let jobs = resolve::matches(&resolved.client, &resolved.id).await;
+    let jobs = resolve::list_by_prefix(&resolved.client, &resolved.id).await;
     jobs.is_ok_and(|jobs| {
         jobs.iter().find(|job| *job.id == *resolved.id).is_none_or(|job| job.status == JobStatus::Dead)
     })
@@ -241,13 +241,13 @@ async fn watch_allocations(
 
 /// Copies lines to the printer until the source ends. Agents can restart while tasks keep running, so errors are
 /// retried with backoff, and each distinct error is printed once.
-async fn copy(mut source: impl LineSource, printer: mpsc::Sender<String>) {
-    let (mut backoff, mut message) = (REOPEN_BACKOFF, String::new());
+async fn copy_lines(mut source: impl LineSource, printer: mpsc::Sender<String>) {
+    let (mut backoff, mut last_error) = (REOPEN_BACKOFF, String::new());
     loop {
         match source.next().await {
             Ok(None) => return,
             Ok(Some(line)) => {
-                (backoff, message) = (REOPEN_BACKOFF, String::new());
+                (backoff, last_error) = (REOPEN_BACKOFF, String::new());
                 if printer.send(line).await.is_err() {
                     return;
                 }
@@ -257,10 +257,10 @@ async fn copy(mut source: impl LineSource, printer: mpsc::Sender<String>) {
                 if printer.is_closed() {
                     return;
                 }
-                if reason != message {
+                if reason != last_error {
                     eprintln!("{reason}");
                 }
-                message = reason;
+                last_error = reason;
                 backoff.sleep().await;
             }
         }
@@ -268,7 +268,7 @@ async fn copy(mut source: impl LineSource, printer: mpsc::Sender<String>) {
 }
 
 /// Returns the selected logs of an allocation's tasks that have started.
-fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<Log> {
+fn select_logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<TaskLog> {
     if args.group.as_deref().is_some_and(|group| group != &*allocation.task_group) {
         return Vec::new();
     }
@@ -277,23 +277,29 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
         (false, true) => &["stderr"],
         _ => &["stdout", "stderr"],
     };
-    let started = allocation.task_states.iter().filter(|(task, state)| {
-        state.started_at.0 != 0 && args.task.as_deref().is_none_or(|wanted| wanted == &***task)
+    let started_tasks = allocation.task_states.iter().filter(|(task, state)| {
+        state.started_at.0 != 0 && args.task.as_deref().is_none_or(|filter| filter == &***task)
     });
-    let id = IdLength::of(args.verbose).id(allocation.id);
-    started
+    let id = IdLength::from_verbose(args.verbose).format(allocation.id);
+    started_tasks
         .flat_map(|(task, _)| {
             let id = &id;
             kinds.iter().map(move |kind| {
-                let prefix = prefix(context, &format!("{id} {task}"), kind);
-                Log { allocation: allocation.id, task: task.to_string(), kind, prefix, pattern: args.grep.clone() }
+                let line_prefix = format_prefix(context, &format!("{id} {task}"), kind);
+                TaskLog {
+                    allocation: allocation.id,
+                    task: task.to_string(),
+                    kind,
+                    line_prefix,
+                    grep: args.grep.clone(),
+                }
             })
         })
         .collect()
 }
 
 /// Formats a line prefix: the source and a marker for the stream.
-fn prefix(context: &Context, source: &str, kind: &str) -> String {
-    let (style, mark) = if kind == "stderr" { ("31", "!") } else { ("36", "|") };
-    context.paint(style, &format!("{} {mark}", crate::text::printable(source)))
+fn format_prefix(context: &Context, source: &str, kind: &str) -> String {
+    let (style, marker) = if kind == "stderr" { ("31", "!") } else { ("36", "|") };
+    context.paint(style, &format!("{} {marker}", crate::text::printable(source)))
 }

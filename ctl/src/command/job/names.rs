@@ -10,7 +10,7 @@ use crate::text::printable;
 /// Rejects a group that the job does not have, and a task that none of the given groups has. Empty names are ignored.
 ///
 /// Allocations of older job versions may have other groups and tasks, so those count too.
-pub fn check(job: &Job, allocations: &[AllocationListStub], groups: &[&str], tasks: &[&str]) -> Result<(), Failure> {
+pub fn validate(job: &Job, allocations: &[AllocationListStub], groups: &[&str], tasks: &[&str]) -> Result<(), Failure> {
     let mut pairs: Vec<(&str, &str)> = Vec::new();
     for group in &job.task_groups {
         pairs.extend(group.tasks.iter().map(|task| (group.name.as_str(), task.name.as_str())));
@@ -18,13 +18,15 @@ pub fn check(job: &Job, allocations: &[AllocationListStub], groups: &[&str], tas
     for allocation in allocations {
         pairs.extend(allocation.task_states.keys().map(|task| (allocation.task_group.as_str(), task.as_str())));
     }
-    require(job, "group", groups, &pairs.iter().map(|(group, _)| *group).collect())?;
+    require_known(job, "group", groups, &pairs.iter().map(|(group, _)| *group).collect())?;
     pairs.retain(|(group, _)| groups.iter().all(|name| name.is_empty()) || groups.contains(group));
-    require(job, "task", tasks, &pairs.iter().map(|(_, task)| *task).collect())
+    require_known(job, "task", tasks, &pairs.iter().map(|(_, task)| *task).collect())
 }
 
-fn require(job: &Job, kind: &str, names: &[&str], known: &BTreeSet<&str>) -> Result<(), Failure> {
-    let Some(unknown) = names.iter().find(|name| !name.is_empty() && !known.contains(*name)) else { return Ok(()) };
-    let choices = printable(&Vec::from_iter(known.iter().copied()).join(", "));
+fn require_known(job: &Job, kind: &str, names: &[&str], known_names: &BTreeSet<&str>) -> Result<(), Failure> {
+    let Some(unknown) = names.iter().find(|name| !name.is_empty() && !known_names.contains(*name)) else {
+        return Ok(());
+    };
+    let choices = printable(&Vec::from_iter(known_names.iter().copied()).join(", "));
     Err(Failure::new(format!("Job {:?} has no {kind} {unknown:?} to select; choose from: {choices}", job.id.as_str())))
 }

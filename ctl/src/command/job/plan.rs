@@ -4,10 +4,10 @@ use nomadd_api::Request;
 use nomadd_model::{DependencyState, JobPlanRequest, JobPlanResponse, Time};
 use serde_json::Value;
 
-use super::run::{print_file_warnings, warnings};
+use super::run::{print_file_warnings, print_server_warnings};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, program};
+use crate::failure::{CommandResult, Failure, program_name};
 use crate::jobfile::{self, JobFile};
 use crate::output::{Format, Output};
 use crate::show::{dependencies, diff, placement};
@@ -48,17 +48,17 @@ pub struct Args {
 }
 
 /// The exit code for an error.
-const FAILED: u8 = 255;
+const EXIT_ERROR: u8 = 255;
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    plan(args, context).await.map_err(|failure| Failure { code: FAILED, ..failure })
+    plan(args, context).await.map_err(|failure| Failure { code: EXIT_ERROR, ..failure })
 }
 
 async fn plan(args: Args, context: Context) -> CommandResult {
-    let path = arguments::one(&args.path, "<path>", "job plan")?;
+    let path = arguments::exactly_one(&args.path, "<path>", "job plan")?;
     let file = jobfile::read(path, &args.file).await?;
-    let mut run_arguments = same_arguments(&args.file, &context, &jobfile::redact_url(path));
+    let mut run_arguments = equivalent_run_arguments(&args.file, &context, &jobfile::redact_url(path));
     for (is_set, flag) in
         [(args.preserve_resources, "-preserve-resources "), (args.preserve_counts, "-preserve-counts ")]
     {
@@ -77,45 +77,45 @@ async fn plan(args: Args, context: Context) -> CommandResult {
         preserve_resources: args.preserve_resources,
         ..JobPlanRequest::default()
     };
-    let failed = |error: &nomadd_api::ApiError| file.submit_failure("during plan", error);
-    let request = Request::put(format!("/v1/job/{}/plan", nomadd_api::segment(&file.id())));
-    let request = request.json(&body).map_err(|error| failed(&error))?;
-    let value = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?.value;
+    let to_failure = |error: &nomadd_api::ApiError| file.submit_failure("during plan", error);
+    let request = Request::put(format!("/v1/job/{}/plan", nomadd_api::encode_path_segment(&file.id())));
+    let request = request.json(&body).map_err(|error| to_failure(&error))?;
+    let value = context.client.call::<Value>(request).await.map_err(|error| to_failure(&error))?.value;
     let response: JobPlanResponse =
-        serde_json::from_value(value.clone()).map_err(|error| failed(&nomadd_api::ApiError::Decode(error)))?;
+        serde_json::from_value(value.clone()).map_err(|error| to_failure(&nomadd_api::ApiError::Decode(error)))?;
     let output = Output { json: args.json_output, template: args.template.clone(), format: args.format };
     if let Some(rendered) = output.render(&value)? {
         print!("{rendered}");
-        return Ok(code(&response));
+        return Ok(exit_code(&response));
     }
-    show(&args, &file, &response, &run_arguments, &context);
-    Ok(code(&response))
+    print_plan(&args, &file, &response, &run_arguments, &context);
+    Ok(exit_code(&response))
 }
 
-fn show(args: &Args, file: &JobFile, response: &JobPlanResponse, run_arguments: &str, context: &Context) {
-    if let (true, Some(difference)) = (args.diff, &response.diff) {
-        println!("{}\n", diff::job(difference, args.verbose, context));
+fn print_plan(args: &Args, file: &JobFile, response: &JobPlanResponse, run_arguments: &str, context: &Context) {
+    if let (true, Some(job_diff)) = (args.diff, &response.diff) {
+        println!("{}\n", diff::format_job_diff(job_diff, args.verbose, context));
     }
     println!("{}", context.bold("Scheduler dry-run:"));
-    println!("{}\n", dry_run(file, response, context, text::now()));
-    warnings(&response.warnings, context);
-    preemptions(response, context);
+    println!("{}\n", format_dry_run(file, response, context, text::now()));
+    print_server_warnings(&response.warnings, context);
+    print_preemptions(response, context);
     println!("{}", context.bold(&format!("Job Modify Index: {}", response.job_modify_index)));
-    println!("{}", how_to_submit(response.job_modify_index, run_arguments));
+    println!("{}", submit_instructions(response.job_modify_index, run_arguments));
 }
 
 /// Formats the result of the scheduler's dry run.
-fn dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: Time) -> String {
+fn format_dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: Time) -> String {
     let mut lines = Vec::new();
-    let unmet = dependencies::unmet(&response.dependencies);
+    let unmet = dependencies::unmet_messages(&response.dependencies);
     lines.extend(unmet.iter().map(|message| context.paint("33", &format!("- {message}"))));
     if response.failed_tg_allocs.is_empty() {
-        let which = if unmet.is_empty() { "All tasks" } else { "All tasks that do not wait" };
-        lines.push(context.paint("1;32", &format!("- {which} successfully allocated.")));
+        let subject = if unmet.is_empty() { "All tasks" } else { "All tasks that do not wait" };
+        lines.push(context.paint("1;32", &format!("- {subject} successfully allocated.")));
     } else {
-        let system = file.job.kind.as_deref().is_some_and(|kind| matches!(kind, "system" | "sysbatch"));
-        let what = if system { "allocations on all nodes" } else { "all allocations" };
-        lines.push(context.paint("1;33", &format!("- WARNING: Failed to place {what}.")));
+        let is_system = file.job.kind.as_deref().is_some_and(|kind| matches!(kind, "system" | "sysbatch"));
+        let unplaced = if is_system { "allocations on all nodes" } else { "all allocations" };
+        lines.push(context.paint("1;33", &format!("- WARNING: Failed to place {unplaced}.")));
         for (index, (group, metric)) in response.failed_tg_allocs.iter().enumerate() {
             if index > 0 {
                 lines.push(String::new());
@@ -124,34 +124,34 @@ fn dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: T
             lines.extend(placement::reasons(metric, "    ").iter().map(|line| context.paint("33", line)));
         }
     }
-    let next = response.next_periodic_launch;
-    if next.0 != 0 && !file.is_parameterized() {
+    let next_launch = response.next_periodic_launch;
+    if next_launch.0 != 0 && !file.is_parameterized() {
         lines.push(context.paint(
             "32",
             &format!(
                 "- If submitted now, next periodic launch would be at {} ({} from now).",
-                text::utc(next),
-                text::seconds(next.since(now))
+                text::utc_time(next_launch),
+                text::whole_seconds(next_launch.since(now))
             ),
         ));
     }
     lines.join("\n")
 }
 
-fn preemptions(response: &JobPlanResponse, context: &Context) {
+fn print_preemptions(response: &JobPlanResponse, context: &Context) {
     let preempted = response.annotations.as_ref().map(|annotations| annotations.preempted_allocs.as_slice());
     let Some(preempted @ [_, ..]) = preempted else { return };
     println!("{}\n", context.paint("1;33", "Preemptions:"));
     let mut table = Table::new(&["Alloc ID", "Job ID", "Task Group"]);
     for allocation in preempted {
-        table.row([allocation.id.to_string(), allocation.job_id.to_string(), allocation.task_group.to_string()]);
+        table.add_row([allocation.id.to_string(), allocation.job_id.to_string(), allocation.task_group.to_string()]);
     }
-    println!("{}\n", table.text());
+    println!("{}\n", table.render());
 }
 
 /// Returns the arguments that make `job run` read the same job and use the same region and namespace. `cli_context`
 /// excludes what the job file sets, which needs no flag.
-fn same_arguments(file: &jobfile::Flags, given: &Context, path: &str) -> String {
+fn equivalent_run_arguments(file: &jobfile::Flags, cli_context: &Context, path: &str) -> String {
     let mut flags = String::new();
     if file.json {
         flags.push_str("-json ");
@@ -168,16 +168,16 @@ fn same_arguments(file: &jobfile::Flags, given: &Context, path: &str) -> String 
     for path in &file.variable_files {
         flags.push_str(&format!("-var-file={path:?} "));
     }
-    if given.namespace() != "default" {
-        flags.push_str(&format!("-namespace={:?} ", given.namespace()));
+    if cli_context.namespace() != "default" {
+        flags.push_str(&format!("-namespace={:?} ", cli_context.namespace()));
     }
-    if !given.client.region.is_empty() {
-        flags.push_str(&format!("-region={:?} ", given.client.region));
+    if !cli_context.client.region.is_empty() {
+        flags.push_str(&format!("-region={:?} ", cli_context.client.region));
     }
     flags + path
 }
 
-fn how_to_submit(index: u64, arguments: &str) -> String {
+fn submit_instructions(index: u64, arguments: &str) -> String {
     format!(
         "To submit the job with version verification run:\n\n\
          {} job run -check-index {index} {arguments}\n\n\
@@ -185,20 +185,20 @@ fn how_to_submit(index: u64, arguments: &str) -> String {
          job modify index given matches the server-side version. If the index has\n\
          changed, another user has modified the job and the plan's results are\n\
          potentially invalid.",
-        program()
+        program_name()
     )
 }
 
 /// Returns 1 if the job differs and allocations would be created or stopped, including unplaceable ones, and 0
 /// otherwise.
-fn code(response: &JobPlanResponse) -> u8 {
-    let differs = response.diff.as_ref().is_none_or(|difference| difference.kind != "None");
+fn exit_code(response: &JobPlanResponse) -> u8 {
+    let differs = response.diff.as_ref().is_none_or(|job_diff| job_diff.kind != "None");
     let mut updates = response.annotations.iter().flat_map(|annotations| annotations.desired_tg_updates.values());
-    let changes = updates
+    let has_changes = updates
         .any(|update| update.place + update.stop + update.migrate + update.destructive_update + update.canary > 0);
     // Groups that wait for a dependency will be placed later.
-    let waits = response.dependencies.iter().any(|dependency| dependency.state == DependencyState::Waiting);
-    u8::from(differs && (changes || waits))
+    let is_waiting = response.dependencies.iter().any(|dependency| dependency.state == DependencyState::Waiting);
+    u8::from(differs && (has_changes || is_waiting))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::{Deployment, DeploymentPromoteRequest, DeploymentUpdateResponse};
 
-use super::read;
+use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -28,10 +28,10 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job id>", "job promote")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
+    let prefix = arguments::exactly_one(&args.job, "<job id>", "job promote")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let request = Request::get(resolved.path("/deployment"));
-    let newest: Option<Deployment> = read::get(&context, request, "retrieving deployments").await?;
+    let newest: Option<Deployment> = requests::call(&context, request, "retrieving deployments").await?;
     let newest = newest.ok_or_else(|| Failure::new(format!("Job {:?} has no deployment to promote", resolved.id)))?;
     let body = DeploymentPromoteRequest {
         deployment_id: newest.id.to_string(),
@@ -40,10 +40,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let request = Request::put(format!("/v1/deployment/promote/{}", newest.id));
     let action = format!("promoting deployment \"{}\" for job {:?}", newest.id, resolved.id);
-    let response: DeploymentUpdateResponse = read::send(&context, request, &body, &action).await?;
+    let response: DeploymentUpdateResponse = requests::call_with_body(&context, request, &body, &action).await?;
     if args.detach {
         println!("Evaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
+    monitor::follow_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await
 }

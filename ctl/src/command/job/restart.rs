@@ -12,11 +12,11 @@ use nomadd_model::{
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::read;
+use super::requests;
 use super::resolve::ResolvedJob;
 use crate::command::{arguments, confirm};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, command};
+use crate::failure::{CommandResult, Failure, suggested_command};
 use crate::monitor;
 use crate::text::IdLength;
 
@@ -65,17 +65,17 @@ pub struct Args {
 
 /// The value of `-batch-wait`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wait {
-    Ask,
-    For(Duration),
+enum BatchWait {
+    Prompt,
+    Delay(Duration),
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job restart")?;
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job restart")?;
     let wait = match args.batch_wait.as_str() {
-        "ask" => Wait::Ask,
-        text => Wait::For(
+        "ask" => BatchWait::Prompt,
+        text => BatchWait::Delay(
             nomadd_model::Duration::parse(text)
                 .map_err(|_| {
                     Failure::new(format!(
@@ -85,18 +85,18 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                 .to_std(),
         ),
     };
-    let (resolved, context) = read::job(prefix, &context).await?;
-    let mut allocations = read::allocations(&resolved, &context, false).await?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    let mut allocations = requests::fetch_allocations(&resolved, &context, false).await?;
     if !args.groups.is_empty() || !args.tasks.is_empty() {
-        let job: Job = read::get(&context, Request::get(resolved.path("")), "retrieving job").await?;
+        let job: Job = requests::call(&context, Request::get(resolved.path("")), "retrieving job").await?;
         let [groups, tasks] = [&args.groups, &args.tasks].map(|names| Vec::from_iter(names.iter().map(String::as_str)));
-        super::names::check(&job, &allocations, &groups, &tasks)?;
+        super::names::validate(&job, &allocations, &groups, &tasks)?;
     }
     for allocation in allocations.iter().filter(|allocation| is_skipped(allocation, &args)) {
-        let id = IdLength::of(args.verbose).id(allocation.id);
+        let id = IdLength::from_verbose(args.verbose).format(allocation.id);
         eprintln!("Skipping allocation {id:?}: it is {}, not running", allocation.client_status);
     }
-    allocations.retain(|allocation| is_wanted(allocation, &args));
+    allocations.retain(|allocation| is_selected(allocation, &args));
     allocations.reverse();
     let Some(size) = batch_size(&args.batch_size, allocations.len()) else {
         return Err(Failure::new(format!(
@@ -109,39 +109,39 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let noun = if allocations.len() == 1 { "allocation" } else { "allocations" };
-    monitor::head(&context, &format!("Restarting {} {noun}", allocations.len()));
+    monitor::print_heading(&context, &format!("Restarting {} {noun}", allocations.len()));
     let mut failures = 0;
-    let batches = allocations.chunks(size).count();
-    for (number, batch) in allocations.chunks(size).enumerate() {
+    let batch_count = allocations.chunks(size).count();
+    for (batch_index, batch) in allocations.chunks(size).enumerate() {
         let mut restarted = Vec::new();
         // Restart concurrently, because each request returns only after the old processes have exited.
         let in_flight = batch.iter().map(|allocation| restart_allocation(allocation, &args, &resolved, &context));
         for outcome in stream::iter(in_flight).buffered(MAX_CONCURRENT_RESTARTS).collect::<Vec<_>>().await {
             match outcome {
-                Ok(before) => restarted.extend(before),
+                Ok(previous_state) => restarted.extend(previous_state),
                 Err(failure) => failures += handle_error(&failure, &args)?,
             }
         }
-        for before in restarted {
-            if let Err(failure) = wait_until_restarted(&before, &args, &context).await {
+        for previous_state in restarted {
+            if let Err(failure) = wait_until_restarted(&previous_state, &args, &context).await {
                 failures += handle_error(&failure, &args)?;
             }
         }
-        if number + 1 < batches {
+        if batch_index + 1 < batch_count {
             match wait {
-                Wait::Ask if !args.yes && !confirm::ask("Proceed with the next batch?")? => {
+                BatchWait::Prompt if !args.yes && !confirm::prompt("Proceed with the next batch?")? => {
                     println!("\nJob restart canceled.");
                     return Ok(0);
                 }
-                Wait::For(time) if !time.is_zero() => {
-                    monitor::detail(&format!("Waiting {} before restarting the next batch", args.batch_wait));
-                    tokio::time::sleep(time).await;
+                BatchWait::Delay(delay) if !delay.is_zero() => {
+                    monitor::print_detail(&format!("Waiting {} before restarting the next batch", args.batch_wait));
+                    tokio::time::sleep(delay).await;
                 }
                 _ => {}
             }
         }
     }
-    monitor::head(&context, "Job restart finished");
+    monitor::print_heading(&context, "Job restart finished");
     println!();
     if failures > 0 {
         return Err(Failure::new(format!("{failures} of {} allocations could not be restarted", allocations.len())));
@@ -153,7 +153,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 /// Reports a failed restart. Returns 1 if the user chooses to continue. With `-yes` there is no prompt, so it aborts.
 fn handle_error(failure: &Failure, args: &Args) -> Result<usize, Failure> {
     eprintln!("{}", failure.message);
-    if args.on_error == "fail" || args.yes || !confirm::ask("Proceed with the next allocations?")? {
+    if args.on_error == "fail" || args.yes || !confirm::prompt("Proceed with the next allocations?")? {
         return Err(Failure::new("Job restart stopped after an error"));
     }
     Ok(1)
@@ -167,7 +167,7 @@ fn is_skipped(allocation: &AllocationListStub, args: &Args) -> bool {
 }
 
 /// Whether an allocation is running and matches `-group` and `-task`.
-fn is_wanted(allocation: &AllocationListStub, args: &Args) -> bool {
+fn is_selected(allocation: &AllocationListStub, args: &Args) -> bool {
     allocation.desired_status == DesiredStatus::Run
         && allocation.client_status == ClientStatus::Running
         && (args.groups.is_empty() || args.groups.iter().any(|group| **group == *allocation.task_group))
@@ -194,34 +194,35 @@ async fn restart_allocation(
     resolved: &ResolvedJob,
     context: &Context,
 ) -> Result<Option<AllocationListStub>, Failure> {
-    let length = IdLength::of(args.verbose);
-    let description = format!("allocation {:?} for group {:?}", length.id(allocation.id), &*allocation.task_group);
+    let id_length = IdLength::from_verbose(args.verbose);
+    let description =
+        format!("allocation {:?} for group {:?}", id_length.format(allocation.id), &*allocation.task_group);
     if args.reschedule {
-        monitor::detail(&format!("Rescheduling {description}"));
-        return reschedule(allocation, args, resolved, context, length).await.map(|()| None);
+        monitor::print_detail(&format!("Rescheduling {description}"));
+        return reschedule(allocation, args, resolved, context, id_length).await.map(|()| None);
     }
     // Read it again, because its tasks may have restarted since the list was fetched.
-    let before = blocking_query(&path(allocation), context, &mut 0).await?;
+    let previous_state = blocking_query(&allocation_path(allocation), context, &mut 0).await?;
     let request = || Request::put(format!("/v1/client/allocation/{}/restart", allocation.id));
     let action = format!("restarting {description}");
     if args.tasks.is_empty() {
-        monitor::detail(&format!(
+        monitor::print_detail(&format!(
             "Restarting {} in {description}",
             if args.all_tasks { "all tasks" } else { "running tasks" }
         ));
         let body = AllocationRestartRequest { all_tasks: args.all_tasks, ..AllocationRestartRequest::default() };
-        let _: Value = read::send(context, request(), &body, &action).await?;
-        return Ok(Some(before));
+        let _: Value = requests::call_with_body(context, request(), &body, &action).await?;
+        return Ok(Some(previous_state));
     }
     for task in args.tasks.iter().filter(|task| allocation.task_states.contains_key(task.as_str())) {
-        monitor::detail(&format!("Restarting task {task:?} in {description}"));
+        monitor::print_detail(&format!("Restarting task {task:?} in {description}"));
         let body = AllocationRestartRequest { task_name: task.clone(), ..AllocationRestartRequest::default() };
-        let _: Value = read::send(context, request(), &body, &action).await?;
+        let _: Value = requests::call_with_body(context, request(), &body, &action).await?;
     }
-    Ok(Some(before))
+    Ok(Some(previous_state))
 }
 
-fn path(allocation: &AllocationListStub) -> String {
+fn allocation_path(allocation: &AllocationListStub) -> String {
     format!("/v1/allocation/{}", allocation.id)
 }
 
@@ -239,17 +240,21 @@ async fn blocking_query<T: DeserializeOwned>(path: &str, context: &Context, inde
 }
 
 /// Waits until the tasks of a restarted allocation run again.
-async fn wait_until_restarted(before: &AllocationListStub, args: &Args, context: &Context) -> Result<(), Failure> {
-    let mut index = before.modify_index;
+async fn wait_until_restarted(
+    previous_state: &AllocationListStub,
+    args: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut index = previous_state.modify_index;
     loop {
-        let now: AllocationListStub = blocking_query(&path(before), context, &mut index).await?;
-        match has_restarted(before, &now, &args.tasks) {
+        let current: AllocationListStub = blocking_query(&allocation_path(previous_state), context, &mut index).await?;
+        match has_restarted(previous_state, &current, &args.tasks) {
             Some(true) => return Ok(()),
             Some(false) => {
                 return Err(Failure::new(format!(
                     "Error restarting allocation: {:?} is {}, and its tasks did not start again",
-                    IdLength::of(args.verbose).id(now.id),
-                    now.client_status
+                    IdLength::from_verbose(args.verbose).format(current.id),
+                    current.client_status
                 )));
             }
             None => {}
@@ -259,18 +264,23 @@ async fn wait_until_restarted(before: &AllocationListStub, args: &Args, context:
 
 /// Whether the previously running tasks, or the named ones among them, have started again. Returns `None` while that is
 /// undecided.
-fn has_restarted(before: &AllocationListStub, now: &AllocationListStub, task_names: &[String]) -> Option<bool> {
-    match now.client_status {
+fn has_restarted(
+    before_restart: &AllocationListStub,
+    current: &AllocationListStub,
+    task_names: &[String],
+) -> Option<bool> {
+    match current.client_status {
         ClientStatus::Failed | ClientStatus::Unknown => return Some(false),
         // It has completed, or was stopped in the meantime.
         ClientStatus::Complete | ClientStatus::Lost => return Some(true),
         ClientStatus::Pending | ClientStatus::Running => {}
     }
-    let previously_running = before.task_states.iter().filter(|(_, previous)| previous.state == TaskStatus::Running);
+    let previously_running =
+        before_restart.task_states.iter().filter(|(_, previous)| previous.state == TaskStatus::Running);
     let selected =
         previously_running.filter(|(task, _)| task_names.is_empty() || task_names.iter().any(|name| **name == ***task));
-    let tries = selected.filter_map(|(task, previous)| {
-        let state = now.task_states.get(task)?;
+    let attempts = selected.filter_map(|(task, previous)| {
+        let state = current.task_states.get(task)?;
         let is_waiting = match state.state {
             TaskStatus::Pending => true,
             TaskStatus::Running => state.started_at == previous.started_at,
@@ -278,10 +288,10 @@ fn has_restarted(before: &AllocationListStub, now: &AllocationListStub, task_nam
         };
         is_waiting.then(|| state.restarts.saturating_sub(previous.restarts))
     });
-    match tries.max() {
+    match attempts.max() {
         None => Some(true),
         // The requested restart is included in the count.
-        Some(tries) => (tries > MAX_START_ATTEMPTS).then_some(false),
+        Some(attempts) => (attempts > MAX_START_ATTEMPTS).then_some(false),
     }
 }
 
@@ -291,41 +301,42 @@ async fn reschedule(
     args: &Args,
     resolved: &ResolvedJob,
     context: &Context,
-    length: IdLength,
+    id_length: IdLength,
 ) -> Result<(), Failure> {
     let request = Request::put(format!("/v1/allocation/{}/stop", allocation.id))
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
-    let stopped: AllocStopResponse = read::send(context, request, &json!({}), "stopping allocation").await?;
-    let evaluation = format!("/v1/evaluation/{}", stopped.eval_id);
+    let stop_response: AllocStopResponse =
+        requests::call_with_body(context, request, &json!({}), "stopping allocation").await?;
+    let evaluation_path = format!("/v1/evaluation/{}", stop_response.eval_id);
     let mut index = 0;
     loop {
         // Read the evaluation first, so that the list below includes whatever it placed.
-        let current = context.client.call::<Evaluation>(Request::get(&evaluation)).await;
-        let is_decided = current.is_ok_and(|response| response.value.status == EvaluationStatus::Complete);
-        let others: Option<Vec<AllocationListStub>> =
+        let eval_response = context.client.call::<Evaluation>(Request::get(&evaluation_path)).await;
+        let is_eval_complete = eval_response.is_ok_and(|response| response.value.status == EvaluationStatus::Complete);
+        let allocations: Option<Vec<AllocationListStub>> =
             blocking_query(&resolved.path("/allocations"), context, &mut index).await?;
-        match replacement(allocation, &others.unwrap_or_default()) {
+        match find_replacement(allocation, &allocations.unwrap_or_default()) {
             // A short task may already have completed.
-            Some(other) if matches!(other.client_status, ClientStatus::Running | ClientStatus::Complete) => {
-                monitor::detail(&format!(
+            Some(candidate) if matches!(candidate.client_status, ClientStatus::Running | ClientStatus::Complete) => {
+                monitor::print_detail(&format!(
                     "Allocation {:?} replaced by {:?}",
-                    length.id(allocation.id),
-                    length.id(other.id)
+                    id_length.format(allocation.id),
+                    id_length.format(candidate.id)
                 ));
                 return Ok(());
             }
-            Some(other) if other.client_status.is_terminal() => {
+            Some(candidate) if candidate.client_status.is_terminal() => {
                 return Err(Failure::new(format!(
                     "Error restarting allocation: its replacement {:?} is {}",
-                    length.id(other.id),
-                    other.client_status
+                    id_length.format(candidate.id),
+                    candidate.client_status
                 )));
             }
-            None if is_decided => {
+            None if is_eval_complete => {
                 return Err(Failure::new(format!(
                     "Error restarting allocation: {:?} is stopped, and no replacement could be placed: see '{}'",
-                    length.id(allocation.id),
-                    command("job why", &resolved.client.namespace, &crate::text::shell_word(&resolved.id))
+                    id_length.format(allocation.id),
+                    suggested_command("job why", &resolved.client.namespace, &crate::text::shell_quote(&resolved.id))
                 )));
             }
             _ => {}
@@ -335,11 +346,14 @@ async fn reschedule(
 
 /// Finds an allocation's replacement: a newer one with the same name. The allocations of a system job share one name,
 /// so the node must match too.
-fn replacement<'a>(stopped: &AllocationListStub, others: &'a [AllocationListStub]) -> Option<&'a AllocationListStub> {
-    others.iter().find(|other| {
-        other.name == stopped.name
-            && other.create_index > stopped.create_index
-            && (!stopped.job_type.is_system() || other.node_id == stopped.node_id)
+fn find_replacement<'a>(
+    stopped: &AllocationListStub,
+    allocations: &'a [AllocationListStub],
+) -> Option<&'a AllocationListStub> {
+    allocations.iter().find(|candidate| {
+        candidate.name == stopped.name
+            && candidate.create_index > stopped.create_index
+            && (!stopped.job_type.is_system() || candidate.node_id == stopped.node_id)
     })
 }
 
@@ -350,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allocation_of_a_system_job_is_replaced_on_its_own_node() {
+    fn system_job_replacement_must_be_on_the_same_node() {
         let stub = |job_type, node, create_index| AllocationListStub {
             job_type,
             node_id: NodeId([node; 16]),
@@ -359,10 +373,12 @@ mod tests {
             ..AllocationListStub::default()
         };
         for (kind, expected) in [(JobType::System, None), (JobType::Service, Some(20))] {
-            let others = [stub(kind, 1, 20), stub(kind, 2, 10)];
-            let found = |others: &[AllocationListStub]| replacement(&others[1], others).map(|found| found.create_index);
-            assert_eq!(found(&others), expected);
-            let [first, stopped] = others;
+            let allocations = [stub(kind, 1, 20), stub(kind, 2, 10)];
+            let found = |allocations: &[AllocationListStub]| {
+                find_replacement(&allocations[1], allocations).map(|found| found.create_index)
+            };
+            assert_eq!(found(&allocations), expected);
+            let [first, stopped] = allocations;
             assert_eq!(found(&[stub(kind, 2, 30), stopped, first]), Some(30));
         }
     }
@@ -376,7 +392,7 @@ mod tests {
             task_states: [("init".into(), task(TaskStatus::Dead, 0, 1)), ("web".into(), web)].into(),
             ..AllocationListStub::default()
         };
-        let before = stub(ClientStatus::Running, task(TaskStatus::Running, 5, 2));
+        let previous_state = stub(ClientStatus::Running, task(TaskStatus::Running, 5, 2));
         for (client_status, state, restarts, started, expected) in [
             (ClientStatus::Running, TaskStatus::Running, 5, 2, None),
             (ClientStatus::Pending, TaskStatus::Pending, 6, 2, None),
@@ -391,9 +407,9 @@ mod tests {
             (ClientStatus::Failed, TaskStatus::Dead, 8, 3, Some(false)),
             (ClientStatus::Unknown, TaskStatus::Running, 5, 2, Some(false)),
         ] {
-            let now = stub(client_status, task(state, restarts, started));
-            assert_eq!(has_restarted(&before, &now, &[]), expected, "{now:?}");
-            assert_eq!(has_restarted(&before, &now, &["web".to_owned()]), expected, "{now:?}");
+            let current = stub(client_status, task(state, restarts, started));
+            assert_eq!(has_restarted(&previous_state, &current, &[]), expected, "{current:?}");
+            assert_eq!(has_restarted(&previous_state, &current, &["web".to_owned()]), expected, "{current:?}");
         }
     }
 

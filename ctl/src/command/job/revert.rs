@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::{JobRegisterResponse, JobRevertRequest, JobVersionsResponse};
 
-use super::{read, run};
+use super::{requests, run};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::monitor;
@@ -13,7 +13,8 @@ use crate::text::IdLength;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Job ID or prefix, followed by a version number or tag
-    words: Vec<String>,
+    #[arg(value_name = "JOB VERSION")]
+    positionals: Vec<String>,
     /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
@@ -24,31 +25,32 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let [prefix, version] = args.words.as_slice() else {
+    let [prefix, version] = args.positionals.as_slice() else {
         return Err(Failure::usage("This command takes two arguments: <job> <version|tag>", "job revert"));
     };
-    let (resolved, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let job_version = match version.parse() {
         Ok(number) => number,
         Err(_) => {
             let request = Request::get(resolved.path("/versions"));
-            let retained: JobVersionsResponse = read::get(&context, request, "retrieving job versions").await?;
+            let history: JobVersionsResponse = requests::call(&context, request, "retrieving job versions").await?;
             let tagged =
-                retained.versions.iter().find(|job| job.version_tag.as_ref().is_some_and(|tag| tag.name == *version));
-            let unknown = || {
+                history.versions.iter().find(|job| job.version_tag.as_ref().is_some_and(|tag| tag.name == *version));
+            let unknown_tag = || {
                 Failure::new(format!(
                     "Error retrieving job versions: job {:?} has no version with the tag {version:?}",
                     resolved.id
                 ))
             };
-            tagged.ok_or_else(unknown)?.version
+            tagged.ok_or_else(unknown_tag)?.version
         }
     };
     let body = JobRevertRequest { job_id: resolved.id.clone(), job_version, ..JobRevertRequest::default() };
     let request = Request::put(resolved.path("/revert"));
     // Nomad uses this wording for a failed revert.
-    let response: JobRegisterResponse = read::send(&context, request, &body, "retrieving job versions").await?;
-    run::warnings(&response.warnings, &context);
+    let response: JobRegisterResponse =
+        requests::call_with_body(&context, request, &body, "retrieving job versions").await?;
+    run::print_server_warnings(&response.warnings, &context);
     if response.eval_id.is_none() {
         return Ok(0);
     }
@@ -56,5 +58,5 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         println!("Evaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
+    monitor::follow_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await
 }

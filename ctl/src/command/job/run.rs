@@ -7,7 +7,7 @@ use serde_json::json;
 use super::wait;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, program};
+use crate::failure::{CommandResult, Failure, program_name};
 use crate::hint;
 use crate::jobfile::{self, JobFile};
 use crate::monitor;
@@ -57,7 +57,7 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let path = arguments::one(&args.path, "<path>", "job run")?;
+    let path = arguments::exactly_one(&args.path, "<path>", "job run")?;
     let mut file = jobfile::read(path, &args.file).await?;
     if let Some(namespace) = &args.consul_namespace {
         file.job.consul_namespace = Some(namespace.as_str().into());
@@ -69,10 +69,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let context = file.context(&context);
-    let check_index = args.check_index.as_deref().map(index).transpose()?;
+    let check_index = args.check_index.as_deref().map(parse_check_index).transpose()?;
     let response = register(&args, &file, check_index, &context).await?;
-    warnings(&response.warnings, &context);
-    let length = IdLength::of(args.verbose);
+    print_server_warnings(&response.warnings, &context);
+    let id_length = IdLength::from_verbose(args.verbose);
     let page = hint::job_page(&file.id(), context.namespace());
     if args.detach || response.eval_id.is_none() {
         println!("Job registration successful");
@@ -84,21 +84,21 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         if args.wait {
             eprintln!("Warning: -wait has no effect: a periodic or parameterized job runs only through its children");
         }
-        hint::web_ui(&context, "this job", &page).await;
+        hint::print_web_ui_link(&context, "this job", &page).await;
         return Ok(0);
     }
-    hint::web_ui(&context, "this job", &page).await;
-    let result = monitor::watch(&context, &response.eval_id.to_string(), length).await?;
+    hint::print_web_ui_link(&context, "this job", &page).await;
+    let result = monitor::watch(&context, &response.eval_id.to_string(), id_length).await?;
     match (args.wait, result.deployment) {
-        (false, _) => Ok(result.code()),
+        (false, _) => Ok(result.exit_code()),
         (true, Some(rollout)) if rollout.status != DeploymentStatus::Successful => Ok(1),
         (true, Some(_)) => Ok(0),
         (true, None) if result.unplaced => Ok(2),
-        (true, None) => wait::wait(&context, &file.id(), response.eval_create_index).await,
+        (true, None) => wait::wait_for_outcome(&context, &file.id(), response.eval_create_index).await,
     }
 }
 
-fn index(text: &str) -> Result<u64, Failure> {
+fn parse_check_index(text: &str) -> Result<u64, Failure> {
     let invalid = |_| Failure::new(format!("Error parsing check-index value {text:?}: a whole number is expected"));
     text.parse().map_err(invalid)
 }
@@ -128,8 +128,8 @@ async fn register(
             let text = error.reason();
             match text.find("Enforcing job modify index") {
                 Some(start) => {
-                    let next = format!("Run '{} job plan' again to get the current index", program());
-                    Err(Failure::new(format!("{}\nJob not updated\n{next}", &text[start..])))
+                    let advice = format!("Run '{} job plan' again to get the current index", program_name());
+                    Err(Failure::new(format!("{}\nJob not updated\n{advice}", &text[start..])))
                 }
                 None => Err(file.submit_failure("submitting job", &error)),
             }
@@ -145,7 +145,7 @@ pub fn print_file_warnings(warnings: &[String]) {
 }
 
 /// Prints the servers' warnings.
-pub fn warnings(warnings: &str, context: &Context) {
+pub fn print_server_warnings(warnings: &str, context: &Context) {
     if !warnings.is_empty() {
         println!(
             "{}\n",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_api::Request;
 use nomadd_model::{JobRegisterResponse, JobScaleStatusResponse, ScalingRequest};
 
-use super::{read, run};
+use super::{requests, run};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::monitor;
@@ -15,7 +15,8 @@ use crate::text::IdLength;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Job ID or prefix, the group (optional if there is only one) and the count
-    words: Vec<String>,
+    #[arg(value_name = "JOB [GROUP] COUNT")]
+    positionals: Vec<String>,
     /// Scale only if the job's modify index matches
     #[arg(long, value_name = "INDEX")]
     check_index: Option<u64>,
@@ -29,16 +30,16 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (prefix, group, count) = match args.words.as_slice() {
+    let (prefix, group, count) = match args.positionals.as_slice() {
         [job, count] => (job, None, count),
         [job, group, count] => (job, Some(group.as_str()), count),
         _ => return Err(Failure::new("Command requires at least two arguments and no more than three")),
     };
     let not_a_number = |_| Failure::new(format!("Failed to convert count string to int: {count:?} is not an integer"));
     let count: i64 = count.parse().map_err(not_a_number)?;
-    let (resolved, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let status: JobScaleStatusResponse =
-        read::get(&context, Request::get(resolved.path("/scale")), "querying job").await?;
+        requests::call(&context, Request::get(resolved.path("/scale")), "querying job").await?;
     let group = match group {
         Some(group) if status.task_groups.contains_key(group) => group.to_owned(),
         Some(group) => return Err(Failure::new(format!("Group {group} not found within job"))),
@@ -57,8 +58,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         ..ScalingRequest::default()
     };
     let request = Request::put(resolved.path("/scale"));
-    let response: JobRegisterResponse = read::send(&context, request, &body, "submitting scaling request").await?;
-    run::warnings(&response.warnings, &context);
+    let response: JobRegisterResponse =
+        requests::call_with_body(&context, request, &body, "submitting scaling request").await?;
+    run::print_server_warnings(&response.warnings, &context);
     if response.eval_id.is_none() {
         return Ok(0);
     }
@@ -66,5 +68,5 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         println!("Evaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
+    monitor::follow_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await
 }

@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::{JobScaleStatusResponse, Time};
 use serde_json::Value;
 
-use super::read;
+use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -26,10 +26,11 @@ pub struct Args {
 
 /// Lists the events, newest first.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job scaling-events")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
-    let value: Value = read::get(&context, Request::get(resolved.path("/scale")), "listing scaling events").await?;
-    if args.output.is_raw() {
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job scaling-events")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    let value: Value =
+        requests::call(&context, Request::get(resolved.path("/scale")), "listing scaling events").await?;
+    if args.output.is_machine_readable() {
         let events: Vec<&Value> = value["TaskGroups"]
             .as_object()
             .into_iter()
@@ -62,12 +63,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         let count = event.count.map(|count| count.to_string()).unwrap_or_default();
         let mut row = vec![group.clone(), count, event.previous_count.to_string()];
         if args.verbose {
-            let evaluation = event.eval_id.map(|id| IdLength::Full.id(id)).unwrap_or_default();
+            let evaluation = event.eval_id.map(|id| IdLength::Full.format(id)).unwrap_or_default();
             row.extend([event.error.to_string(), event.message.clone(), evaluation]);
         }
-        row.push(text::local(Time(event.time)));
-        table.row(row);
+        row.push(text::local_time(Time(event.time)));
+        table.add_row(row);
     }
-    println!("{}", table.text());
+    println!("{}", table.render());
     Ok(0)
 }

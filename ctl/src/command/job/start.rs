@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::{Job, JobRegisterResponse};
 use serde_json::{Value, json};
 
-use super::{read, run};
+use super::{requests, run};
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -26,27 +26,28 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job start")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
-    let job: Job = read::get(&context, Request::get(resolved.path("")), "querying job").await?;
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job start")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    let job: Job = requests::call(&context, Request::get(resolved.path("")), "querying job").await?;
     if !job.stop {
         return Err(Failure::new(format!("Job {:?} has not been stopped", resolved.id)));
     }
     let mut response: Value =
-        read::get(&context, Request::get(resolved.path("/versions")), "retrieving job versions").await?;
+        requests::call(&context, Request::get(resolved.path("/versions")), "retrieving job versions").await?;
     let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
     let running = versions.into_iter().find(|version| version["Stop"] != true);
     // If no such version is retained, the stopped version is used.
     let mut job_to_start = match running {
         Some(version) => version,
-        None => read::get(&context, Request::get(resolved.path("")), "querying job").await?,
+        None => requests::call(&context, Request::get(resolved.path("")), "querying job").await?,
     };
     let request = Request::get(resolved.path("/submission")).query("version", job_to_start["Version"].to_string());
     let submission = context.client.call::<Value>(request).await.map(|response| response.value).unwrap_or_default();
     job_to_start["Stop"] = json!(false);
     let body = json!({ "Job": job_to_start, "Submission": submission });
-    let response: JobRegisterResponse = read::send(&context, Request::put("/v1/jobs"), &body, "submitting job").await?;
-    run::warnings(&response.warnings, &context);
+    let response: JobRegisterResponse =
+        requests::call_with_body(&context, Request::put("/v1/jobs"), &body, "submitting job").await?;
+    run::print_server_warnings(&response.warnings, &context);
     if args.detach || response.eval_id.is_none() {
         println!("Job registration successful");
         if response.eval_id.is_some() {
@@ -54,5 +55,5 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
         return Ok(0);
     }
-    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
+    monitor::follow_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await
 }

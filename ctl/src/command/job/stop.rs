@@ -51,7 +51,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         };
         match result {
             Ok(0) => {}
-            Ok(other) => code = other,
+            Ok(job_code) => code = job_code,
             Err(failure) if args.jobs.len() == 1 => return Err(failure),
             Err(failure) => {
                 eprintln!("{}", failure.message);
@@ -66,12 +66,12 @@ async fn stop(args: &Args, prefix: &str, resolved: &ResolvedJob, context: &Conte
     let context = Context { client: resolved.client.clone(), ..context.clone() };
     if resolved.id != prefix && !args.yes {
         let question = format!("Are you sure you want to stop job {:?}?", resolved.id);
-        if !confirm::ask(&question)? {
+        if !confirm::prompt(&question)? {
             println!("Cancelling job stop");
             return Ok(0);
         }
     }
-    let flag = |wanted: bool| if wanted { "true" } else { "" };
+    let flag = |enabled: bool| if enabled { "true" } else { "" };
     let priority = if args.eval_priority == 0 { String::new() } else { args.eval_priority.to_string() };
     let request = Request::delete(resolved.path(""))
         .query("purge", flag(args.purge))
@@ -89,5 +89,5 @@ async fn stop(args: &Args, prefix: &str, resolved: &ResolvedJob, context: &Conte
         return Ok(0);
     }
     // Stopping cancels a running deployment, which is not a failure of this command.
-    monitor::watch(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await.map(|_| 0)
+    monitor::watch(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await.map(|_| 0)
 }

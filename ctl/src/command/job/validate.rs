@@ -1,10 +1,12 @@
 //! `job validate`: validates a job file on the servers, or locally with the same rules if none responds.
 
-use nomadd_admission::{AdmissionContext, BuiltinDrivers, Limits, ScopeLookup, admit, error_text, warning_text};
+use nomadd_admission::{
+    AdmissionContext, BuiltinDriverValidator, Limits, ScopeLookup, admit, error_text, warning_text,
+};
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{JobValidateRequest, JobValidateResponse, Namespace, NodePool, SchedulerConfiguration, spec};
 
-use super::run::{print_file_warnings, warnings};
+use super::run::{print_file_warnings, print_server_warnings};
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -24,16 +26,16 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let path = arguments::one(&args.path, "<path>", "job validate")?;
+    let path = arguments::exactly_one(&args.path, "<path>", "job validate")?;
     let file = jobfile::read(path, &args.file).await?;
     let context = file.context(&context);
     print_file_warnings(&file.warnings);
-    let failed = |error: &ApiError| Failure::request("validating job", error);
+    let to_failure = |error: &ApiError| Failure::request("validating job", error);
     let body = JobValidateRequest { job: Some(file.job.clone()), ..JobValidateRequest::default() };
-    let request = Request::put("/v1/validate/job").json(&body).map_err(|error| failed(&error))?;
+    let request = Request::put("/v1/validate/job").json(&body).map_err(|error| to_failure(&error))?;
     let response = match context.client.call::<JobValidateResponse>(request).await {
         Ok(response) => response.value,
-        Err(error) if error.status().is_some_and(|status| status < 500) => return Err(failed(&error)),
+        Err(error) if error.status().is_some_and(|status| status < 500) => return Err(to_failure(&error)),
         Err(_) => {
             let note =
                 "No agent is available: the job was validated locally, without the checks that depend on the cluster.";
@@ -43,10 +45,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     if !response.error.is_empty() {
         let locations = file.locations(&response.error);
-        let text = format!("Job validation errors:\n{}\n{locations}", response.error.trim_end());
-        return Err(Failure::new(text));
+        let message = format!("Job validation errors:\n{}\n{locations}", response.error.trim_end());
+        return Err(Failure::new(message));
     }
-    warnings(&response.warnings, &context);
+    print_server_warnings(&response.warnings, &context);
     println!("{}", context.paint("1;32", "Job validation successful"));
     Ok(0)
 }
@@ -77,7 +79,7 @@ fn validate_locally(job: spec::Job, context: &Context) -> JobValidateResponse {
         limits: Limits { max_priority: HIGHEST_PRIORITY, ..Limits::default() },
         scheduler: &scheduler,
         scope: &PermissiveCluster::default(),
-        drivers: &BuiltinDrivers,
+        drivers: &BuiltinDriverValidator,
         existing: None,
         now: text::now(),
     };

@@ -7,16 +7,16 @@ use nomadd_model::{
 use serde::de::IgnoredAny;
 
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, command};
+use crate::failure::{CommandResult, Failure, suggested_command};
 use crate::monitor::{self, retry};
 
 /// The exit code if nothing ran. `env` and `timeout` use it when they could not run their command.
-const NOTHING_RAN: u8 = 125;
+const EXIT_NOTHING_RAN: u8 = 125;
 /// The exit code if `max_run_duration` was exceeded, as in `timeout`.
-const TIMED_OUT: u8 = 124;
+const EXIT_TIMED_OUT: u8 = 124;
 
 /// How often a job that waits for a dependency is checked.
-const DEPENDENCY_POLL: std::time::Duration = std::time::Duration::from_millis(250);
+const DEPENDENCY_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The outcome of a job, ordered by severity. The most severe outcome among the allocations counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,10 +30,10 @@ enum JobOutcome {
 
 impl JobOutcome {
     /// Returns the exit code of the command.
-    fn code(self) -> u8 {
+    fn exit_code(self) -> u8 {
         match self {
             Self::Succeeded => 0,
-            Self::TimedOut => TIMED_OUT,
+            Self::TimedOut => EXIT_TIMED_OUT,
             Self::Failed(code) => code,
         }
     }
@@ -43,46 +43,46 @@ impl JobOutcome {
 /// exit code is returned.
 ///
 /// `register_index` is the index of the registration. If it left a finished batch job unchanged and placed nothing, the
-/// result is a failure with the code [`NOTHING_RAN`].
-pub async fn wait(context: &Context, id: &str, since: u64) -> CommandResult {
-    monitor::head(context, &format!("Waiting for job {id:?}"));
-    let path = format!("/v1/job/{}", nomadd_api::segment(id));
+/// result is a failure with the code [`EXIT_NOTHING_RAN`].
+pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) -> CommandResult {
+    monitor::print_heading(context, &format!("Waiting for job {id:?}"));
+    let path = format!("/v1/job/{}", nomadd_api::encode_path_segment(id));
     let allocations_path = format!("{path}/allocations");
-    let (mut ran, mut is_scheduled) = (false, false);
+    let (mut has_run, mut is_scheduled) = (false, false);
     loop {
         let request = Request::get(&allocations_path);
-        let failed = |error: &ApiError| Failure::request("reading allocations", error);
-        let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
-        let failed = |error: &ApiError| Failure::request("reading job", error);
-        let job = retry::call::<Job>(context, Request::get(&path), failed).await?;
+        let to_failure = |error: &ApiError| Failure::request("reading allocations", error);
+        let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
+        let to_failure = |error: &ApiError| Failure::request("reading job", error);
+        let job = retry::call::<Job>(context, Request::get(&path), to_failure).await?;
         let stubs = allocations.value.unwrap_or_default();
         if job.value.periodic.is_some() {
             return Err(Failure::new(format!("Job {id:?} is periodic and never completes")));
         }
-        let mut known_outcome = decide(&job.value, &stubs, since);
-        if known_outcome == Some(JobOutcome::Succeeded) && super::read::has_dependencies(&job.value) {
+        let mut known_outcome = job_outcome(&job.value, &stubs, register_index);
+        if known_outcome == Some(JobOutcome::Succeeded) && super::requests::has_dependencies(&job.value) {
             let request = Request::get(format!("{path}/evaluations"));
-            let failed = |error: &ApiError| Failure::request("reading evaluations", error);
-            let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, failed).await?;
-            known_outcome = with_dependencies(&evaluations.value.unwrap_or_default(), since, &job.value);
+            let to_failure = |error: &ApiError| Failure::request("reading evaluations", error);
+            let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, to_failure).await?;
+            known_outcome = dependency_outcome(&evaluations.value.unwrap_or_default(), register_index, &job.value);
             // Read the allocations again: an evaluation that completed since the last read may have placed more.
             if known_outcome == Some(JobOutcome::Succeeded) && !std::mem::replace(&mut is_scheduled, true) {
                 continue;
             }
             if known_outcome.is_none() {
-                tokio::time::sleep(DEPENDENCY_POLL).await;
+                tokio::time::sleep(DEPENDENCY_POLL_INTERVAL).await;
                 continue;
             }
         }
         if let Some(outcome) = known_outcome {
             // A job that was still running at the time of the registration has a real outcome.
-            if !ran && is_unchanged_rerun(&job.value, &stubs, since) {
-                return Err(nothing_ran(context.namespace(), id, job.value.kind, outcome));
+            if !has_run && is_unchanged_rerun(&job.value, &stubs, register_index) {
+                return Err(nothing_ran_failure(context.namespace(), id, job.value.kind, outcome));
             }
-            monitor::head(context, &describe(context.namespace(), id, outcome));
-            return Ok(outcome.code());
+            monitor::print_heading(context, &describe(context.namespace(), id, outcome));
+            return Ok(outcome.exit_code());
         }
-        ran |= job.value.status == JobStatus::Running;
+        has_run |= job.value.status == JobStatus::Running;
         // Block on the job for a batch job: it can become dead after a failure without any allocation changing.
         let blocks_on_job = job.value.kind.is_batch() && job.value.status != JobStatus::Dead;
         let (path, index) =
@@ -92,8 +92,8 @@ pub async fn wait(context: &Context, id: &str, since: u64) -> CommandResult {
             continue;
         }
         let request = Request::get(path).query("index", index).query("wait", "10s");
-        let failed = |error: &ApiError| Failure::request("waiting for job", error);
-        retry::call::<IgnoredAny>(context, request, failed).await?;
+        let to_failure = |error: &ApiError| Failure::request("waiting for job", error);
+        retry::call::<IgnoredAny>(context, request, to_failure).await?;
     }
 }
 
@@ -103,43 +103,47 @@ fn describe(namespace: &str, id: &str, outcome: JobOutcome) -> String {
         JobOutcome::Succeeded => format!("Job {id:?} succeeded"),
         JobOutcome::TimedOut => format!("Job {id:?} exceeded max_run_duration and was stopped"),
         JobOutcome::Failed(_) => {
-            format!("Job {id:?} failed: see '{}'", command("job why", namespace, &crate::text::shell_word(id)))
+            format!(
+                "Job {id:?} failed: see '{}'",
+                suggested_command("job why", namespace, &crate::text::shell_quote(id))
+            )
         }
     }
 }
 
 /// Whether a registration left a batch job unchanged, and no allocation was placed or updated since.
-fn is_unchanged_rerun(job: &Job, allocations: &[AllocationListStub], since: u64) -> bool {
+fn is_unchanged_rerun(job: &Job, allocations: &[AllocationListStub], register_index: u64) -> bool {
     // A job that has never run anything, such as one with a count of 0, is in its desired state.
     let has_run = allocations.iter().any(|allocation| allocation.job_version == job.version);
     // An allocation that ended later was still running at the registration.
-    let has_changed = allocations.iter().any(|allocation| allocation.create_index.max(allocation.modify_index) > since);
-    job.kind.is_batch() && !job.stop && job.job_modify_index < since && has_run && !has_changed
+    let has_changed =
+        allocations.iter().any(|allocation| allocation.create_index.max(allocation.modify_index) > register_index);
+    job.kind.is_batch() && !job.stop && job.job_modify_index < register_index && has_run && !has_changed
 }
 
 /// Reports that nothing ran and how to rerun the job. `outcome` is that of the previous run.
-fn nothing_ran(namespace: &str, id: &str, kind: JobType, outcome: JobOutcome) -> Failure {
+fn nothing_ran_failure(namespace: &str, id: &str, kind: JobType, outcome: JobOutcome) -> Failure {
     let previous_result = match outcome {
         JobOutcome::Succeeded => "had succeeded",
         JobOutcome::TimedOut => "had exceeded max_run_duration",
         JobOutcome::Failed(_) => "had failed",
     };
-    let stop = command("job stop", namespace, &crate::text::shell_word(id));
+    let stop = suggested_command("job stop", namespace, &crate::text::shell_quote(id));
     let mut message = format!(
         "Nothing ran: job {id:?} was registered without a change, and {previous_result} before\nTo run it again, make \
          its file differ on each run, for example with 'meta {{ run = uuidv4() }}', or stop it first: '{stop}'"
     );
     // A sysbatch job is not rescheduled on a node.
     if matches!(outcome, JobOutcome::Failed(_)) && kind == JobType::Batch {
-        let retry_command = command("job eval -force-reschedule", namespace, &crate::text::shell_word(id));
+        let retry_command = suggested_command("job eval -force-reschedule", namespace, &crate::text::shell_quote(id));
         message.push_str(&format!("; '{retry_command}' retries the failed allocations"));
     }
-    Failure { code: NOTHING_RAN, message }
+    Failure { code: EXIT_NOTHING_RAN, message }
 }
 
 /// Returns the outcome once it is known.
-fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<JobOutcome> {
-    if job.job_modify_index > since || job.stop {
+fn job_outcome(job: &Job, allocations: &[AllocationListStub], register_index: u64) -> Option<JobOutcome> {
+    if job.job_modify_index > register_index || job.stop {
         // The job was updated or stopped before this version finished.
         return Some(JobOutcome::Failed(1));
     }
@@ -148,10 +152,11 @@ fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<J
     let unreplaced = || current_version().filter(|stub| stub.next_allocation.is_none());
     if !job.kind.is_batch() {
         let desired = || unreplaced().filter(|stub| stub.desired_status == DesiredStatus::Run);
-        let failed = desired().filter(|stub| stub.client_status == ClientStatus::Failed).map(allocation_outcome).max();
+        let worst_failure =
+            desired().filter(|stub| stub.client_status == ClientStatus::Failed).map(allocation_outcome).max();
         // Scheduling is complete at this point, so a job without desired allocations has succeeded.
         let is_running = |stub: &AllocationListStub| stub.client_status == ClientStatus::Running;
-        return failed.or_else(|| desired().all(is_running).then_some(JobOutcome::Succeeded));
+        return worst_failure.or_else(|| desired().all(is_running).then_some(JobOutcome::Succeeded));
     }
     if job.status != JobStatus::Dead || !current_version().all(|allocation| allocation.client_status.is_terminal()) {
         return None;
@@ -160,13 +165,13 @@ fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<J
 }
 
 /// Returns the outcome of a job whose allocations succeeded, but whose groups may have pending or failed dependencies.
-fn with_dependencies(evaluations: &[Evaluation], since: u64, job: &Job) -> Option<JobOutcome> {
-    let recent = || evaluations.iter().filter(|evaluation| evaluation.create_index >= since);
+fn dependency_outcome(evaluations: &[Evaluation], register_index: u64, job: &Job) -> Option<JobOutcome> {
+    let recent = || evaluations.iter().filter(|evaluation| evaluation.create_index >= register_index);
     if recent().any(|evaluation| !evaluation.failed_groups.is_empty()) {
         return Some(JobOutcome::Failed(1));
     }
-    let is_open = |evaluation: &Evaluation| !evaluation.status.is_terminal();
-    (job.kind.is_batch() || !recent().any(is_open)).then_some(JobOutcome::Succeeded)
+    let is_unfinished = |evaluation: &Evaluation| !evaluation.status.is_terminal();
+    (job.kind.is_batch() || !recent().any(is_unfinished)).then_some(JobOutcome::Succeeded)
 }
 
 /// Returns the outcome of a terminal allocation.
@@ -174,12 +179,12 @@ fn allocation_outcome(allocation: &AllocationListStub) -> JobOutcome {
     match allocation.client_status {
         ClientStatus::Complete if allocation.client_description == MAX_RUN_DURATION_EXCEEDED => JobOutcome::TimedOut,
         ClientStatus::Complete => JobOutcome::Succeeded,
-        _ => JobOutcome::Failed(code(allocation)),
+        _ => JobOutcome::Failed(exit_code(allocation)),
     }
 }
 
 /// Returns the exit code of the task that failed the allocation, or 1 if there is none.
-fn code(allocation: &AllocationListStub) -> u8 {
+fn exit_code(allocation: &AllocationListStub) -> u8 {
     let codes = allocation.task_states.values().filter(|state| state.failed).filter_map(|state| {
         state
             .events
@@ -206,12 +211,12 @@ mod tests {
             },
             ..AllocationListStub::default()
         };
-        let good = [allocation(ClientStatus::Failed, true), allocation(ClientStatus::Complete, false)];
-        assert_eq!(decide(&job, &good, 0), Some(JobOutcome::Succeeded));
-        let bad = [allocation(ClientStatus::Complete, false), allocation(ClientStatus::Failed, false)];
-        assert_eq!(decide(&job, &bad, 0), Some(JobOutcome::Failed(1)));
+        let succeeded = [allocation(ClientStatus::Failed, true), allocation(ClientStatus::Complete, false)];
+        assert_eq!(job_outcome(&job, &succeeded, 0), Some(JobOutcome::Succeeded));
+        let failed = [allocation(ClientStatus::Complete, false), allocation(ClientStatus::Failed, false)];
+        assert_eq!(job_outcome(&job, &failed, 0), Some(JobOutcome::Failed(1)));
         let running = Job { status: JobStatus::Running, ..job };
-        assert_eq!(decide(&running, &good, 0), None);
+        assert_eq!(job_outcome(&running, &succeeded, 0), None);
     }
 
     #[test]
@@ -225,26 +230,26 @@ mod tests {
         let done = allocation(ClientStatus::Complete, "All tasks have completed");
         let overrun = allocation(ClientStatus::Complete, "allocation exceeded max_run_duration");
         let failed = allocation(ClientStatus::Failed, "Failed tasks");
-        let decided = |found: &[AllocationListStub]| decide(&job, found, 0).map(JobOutcome::code);
-        assert_eq!(decided(&[done.clone(), overrun.clone()]), Some(124));
-        assert_eq!(decided(&[failed, overrun, done]), Some(1));
+        let exit_code_for = |found: &[AllocationListStub]| job_outcome(&job, found, 0).map(JobOutcome::exit_code);
+        assert_eq!(exit_code_for(&[done.clone(), overrun.clone()]), Some(124));
+        assert_eq!(exit_code_for(&[failed, overrun, done]), Some(1));
     }
 
     #[test]
-    fn a_service_without_a_deployment_comes_up_or_fails() {
+    fn service_without_a_deployment_succeeds_once_all_allocations_run() {
         let job = Job::default();
         let allocation = |client_status| AllocationListStub { client_status, ..AllocationListStub::default() };
         let next_allocation = nomadd_model::AllocationId::from_random([7; 16]);
         let replaced = AllocationListStub { next_allocation, ..allocation(ClientStatus::Failed) };
         let stopped = AllocationListStub { desired_status: DesiredStatus::Stop, ..allocation(ClientStatus::Complete) };
-        let up = allocation(ClientStatus::Running);
-        for (others, expected) in [
+        let running = allocation(ClientStatus::Running);
+        for (allocations, expected) in [
             (vec![], Some(JobOutcome::Succeeded)),
-            (vec![up.clone(), replaced, stopped], Some(JobOutcome::Succeeded)),
-            (vec![up.clone(), allocation(ClientStatus::Pending)], None),
-            (vec![up, allocation(ClientStatus::Failed)], Some(JobOutcome::Failed(1))),
+            (vec![running.clone(), replaced, stopped], Some(JobOutcome::Succeeded)),
+            (vec![running.clone(), allocation(ClientStatus::Pending)], None),
+            (vec![running, allocation(ClientStatus::Failed)], Some(JobOutcome::Failed(1))),
         ] {
-            assert_eq!(decide(&job, &others, 0), expected, "{others:?}");
+            assert_eq!(job_outcome(&job, &allocations, 0), expected, "{allocations:?}");
         }
     }
 
@@ -267,16 +272,16 @@ mod tests {
 
     #[test]
     fn force_reschedule_is_suggested_only_for_failed_batch_jobs() {
-        for (kind, outcome, reported) in [
+        for (kind, outcome, is_suggested) in [
             (JobType::Batch, JobOutcome::Failed(3), true),
             (JobType::Batch, JobOutcome::Succeeded, false),
             (JobType::Batch, JobOutcome::TimedOut, false),
             (JobType::SystemBatch, JobOutcome::Failed(3), false),
         ] {
-            let failure = nothing_ran("default", "tick", kind, outcome);
-            assert_eq!(failure.code, NOTHING_RAN);
-            let again = "'nomadctl job eval -force-reschedule tick'";
-            assert_eq!(failure.message.contains(again), reported, "{}", failure.message);
+            let failure = nothing_ran_failure("default", "tick", kind, outcome);
+            assert_eq!(failure.code, EXIT_NOTHING_RAN);
+            let suggestion = "'nomadctl job eval -force-reschedule tick'";
+            assert_eq!(failure.message.contains(suggestion), is_suggested, "{}", failure.message);
         }
     }
 
@@ -286,7 +291,7 @@ mod tests {
         assert_eq!(describe("default", JobOutcome::Succeeded), "Job \"web\" succeeded");
         assert!(describe("default", JobOutcome::TimedOut).contains("exceeded max_run_duration"));
         assert_eq!(describe("default", JobOutcome::Failed(3)), "Job \"web\" failed: see 'nomadctl job why web'");
-        let elsewhere = "Job \"web\" failed: see 'nomadctl job why -namespace staging web'";
-        assert_eq!(describe("staging", JobOutcome::Failed(3)), elsewhere);
+        let with_namespace = "Job \"web\" failed: see 'nomadctl job why -namespace staging web'";
+        assert_eq!(describe("staging", JobOutcome::Failed(3)), with_namespace);
     }
 }

@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::read;
+use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -40,9 +40,9 @@ struct Explanation {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job why")?;
-    let (resolved, context) = read::job(prefix, &context).await?;
-    let request = Request::get(format!("/v1/why/job/{}", nomadd_api::segment(&resolved.id)));
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job why")?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
+    let request = Request::get(format!("/v1/why/job/{}", nomadd_api::encode_path_segment(&resolved.id)));
     let value: Value = match context.client.call(request).await {
         Ok(response) => response.value,
         Err(error) if error.is_not_found() => {
@@ -56,11 +56,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let response: WhyResponse = serde_json::from_value(value)
         .map_err(|error| Failure::request("explaining job", &nomadd_api::ApiError::Decode(error)))?;
-    println!("{}", text(&resolved.id, &response, &context));
+    println!("{}", format_explanations(&resolved.id, &response, &context));
     Ok(0)
 }
 
-fn text(id: &str, response: &WhyResponse, context: &Context) -> String {
+fn format_explanations(id: &str, response: &WhyResponse, context: &Context) -> String {
     if response.explanations.is_empty() {
         return format!("Nothing is missing: job {id:?} is in its desired state ({}).", response.status);
     }
@@ -87,8 +87,8 @@ mod tests {
     #[test]
     fn reasons_are_listed_per_group_and_a_healthy_job_is_reported() {
         let context = Context::new(
-            &crate::context::Global { no_color: true, ..Default::default() },
-            crate::context::Needs::Agent,
+            &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+            crate::context::AgentAccess::Required,
         )
         .unwrap();
         let response: WhyResponse = serde_json::from_value(serde_json::json!({
@@ -100,7 +100,7 @@ mod tests {
         }))
         .unwrap();
         let expected = "Group \"g\": 1 of 1 allocations has no place\n  * no node has 9000 MB of memory free\n  What would help:\n  - ask for less memory";
-        assert_eq!(text("web", &response, &context), expected);
-        assert!(text("web", &WhyResponse::default(), &context).contains("in its desired state"));
+        assert_eq!(format_explanations("web", &response, &context), expected);
+        assert!(format_explanations("web", &WhyResponse::default(), &context).contains("in its desired state"));
     }
 }

@@ -33,28 +33,28 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let (key, client) = (super::key(&args.key), &context.client);
-    let failed = |error| Failure::request("reading the key-value store", &error);
+    let (key, client) = (super::normalize_key(&args.key), &context.client);
+    let to_failure = |error| Failure::request("reading the key-value store", &error);
     if args.keys {
         let separator = args.separator.as_deref().unwrap_or(if args.recurse { "" } else { "/" });
-        client.kv_keys(key, separator).await.map_err(failed)?.iter().for_each(|key| println!("{}", printable(key)));
+        client.kv_keys(key, separator).await.map_err(to_failure)?.iter().for_each(|key| println!("{}", printable(key)));
         return Ok(0);
     }
     let entries = if args.recurse {
-        client.kv_tree(key).await.map_err(failed)?
+        client.kv_tree(key).await.map_err(to_failure)?
     } else if key.is_empty() {
         return Err(Failure::usage("A key is required, or -recurse or -keys", "kv get"));
     } else {
-        let entry = client.kv_get(key).await.map_err(failed)?;
+        let entry = client.kv_get(key).await.map_err(to_failure)?;
         vec![entry.ok_or_else(|| Failure::new(format!("Error! No key exists at: {}", printable(key))))?]
     };
-    let texts: Vec<_> = entries.iter().map(|entry| text(entry, &args)).collect();
+    let texts: Vec<_> = entries.iter().map(|entry| format_entry(entry, &args)).collect();
     let separator: &[u8] = if args.detailed { b"\n" } else { b"" };
     std::io::stdout().write_all(&texts.join(separator)).map(|()| 0).map_err(|error| Failure::from_write_error(&error))
 }
 
 /// The lines of one entry. The value is written as it is.
-fn text(entry: &KvEntry, args: &Args) -> Vec<u8> {
+fn format_entry(entry: &KvEntry, args: &Args) -> Vec<u8> {
     let KvEntry { lock_index, key, flags, value, create_index, modify_index } = entry;
     let key = printable(key);
     let head = match (args.detailed, args.recurse) {

@@ -42,7 +42,7 @@ struct Entry {
 }
 
 pub async fn export(args: Export, context: &Context) -> CommandResult {
-    let tree = context.client.kv_tree(super::key(&args.prefix)).await;
+    let tree = context.client.kv_tree(super::normalize_key(&args.prefix)).await;
     let entries: Vec<Entry> = tree
         .map_err(|error| Failure::request("reading the key-value store", &error))?
         .iter()
@@ -63,9 +63,9 @@ pub async fn export(args: Export, context: &Context) -> CommandResult {
 
 /// Checks all entries before the first is written.
 pub async fn import(args: Import, context: &Context) -> CommandResult {
-    let (name, json) = match input::path_of(&args.data) {
+    let (name, json) = match input::path_from_argument(&args.data) {
         Some(path) => {
-            let text = input::text(path, MAX_IMPORT_BYTES);
+            let text = input::read_text(path, MAX_IMPORT_BYTES);
             (path, text.map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?)
         }
         None if args.data.trim_start().starts_with('[') => ("the argument", args.data.clone()),
@@ -108,8 +108,8 @@ fn parse(json: &str, prefix: &str) -> Result<Vec<KvWrite>, ExportError> {
         ExportError::Json { line: error.line(), column: error.column(), expected }
     })?;
     let prefix = prefix.trim_matches('/');
-    let write = |(index, Entry { key, flags, value }): (usize, Entry)| {
-        let relative_key = super::key(&key);
+    let to_write = |(index, Entry { key, flags, value }): (usize, Entry)| {
+        let relative_key = super::normalize_key(&key);
         let key = if prefix.is_empty() { relative_key.to_owned() } else { format!("{prefix}/{relative_key}") };
         if relative_key.is_empty() || key.len() > MAX_KV_KEY_BYTES {
             return Err(ExportError::Key(index + 1));
@@ -126,7 +126,7 @@ fn parse(json: &str, prefix: &str) -> Result<Vec<KvWrite>, ExportError> {
             }),
         }
     };
-    entries.into_iter().enumerate().map(write).collect()
+    entries.into_iter().enumerate().map(to_write).collect()
 }
 
 #[cfg(test)]
@@ -134,14 +134,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_is_read_below_a_prefix() {
+    fn import_prepends_the_prefix_to_keys() {
         let writes = parse(r#"[{"key":"a/b","flags":7,"value":"aGk="},{"Key":"dir/","Value":null}]"#, "/new/").unwrap();
-        let read: Vec<_> = writes.iter().map(|write| (&*write.key, write.flags, write.value.0.0.as_slice())).collect();
-        assert_eq!(read, [("new/a/b", 7, &b"hi"[..]), ("new/dir/", 0, b"")]);
+        let parsed: Vec<_> =
+            writes.iter().map(|write| (&*write.key, write.flags, write.value.0.0.as_slice())).collect();
+        assert_eq!(parsed, [("new/a/b", 7, &b"hi"[..]), ("new/dir/", 0, b"")]);
     }
 
     #[test]
-    fn a_wrong_entry_is_named_without_its_value() {
+    fn invalid_entry_is_reported_without_its_value() {
         for (json, expected) in [
             (r#"[{"key":"a","value":"s3cret!"}]"#, "the value of \"a\" is not base64"),
             (r#"[{"key":"a","valeu":"s3cret"}]"#, "line 1, column 29: a list of objects"),

@@ -10,7 +10,7 @@ use crate::text::printable;
 
 /// The condition of a write.
 #[derive(Debug, clap::Args)]
-struct Check {
+struct CasArgs {
     /// Check-and-set: write only if the key's modify index is that of -modify-index
     #[arg(long)]
     cas: bool,
@@ -19,7 +19,7 @@ struct Check {
     modify_index: Option<u64>,
 }
 
-impl Check {
+impl CasArgs {
     fn index(&self) -> Option<u64> {
         self.cas.then(|| self.modify_index.unwrap_or(0))
     }
@@ -40,7 +40,7 @@ pub struct Put {
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     flags: u64,
     #[command(flatten)]
-    check: Check,
+    check: CasArgs,
 }
 
 /// Arguments of `kv delete`.
@@ -52,18 +52,18 @@ pub struct Delete {
     #[arg(long, conflicts_with = "cas")]
     recurse: bool,
     #[command(flatten)]
-    check: Check,
+    check: CasArgs,
 }
 
 pub async fn put(args: Put, context: &Context) -> CommandResult {
-    let key = super::key(&args.key);
+    let key = super::normalize_key(&args.key);
     if key.is_empty() {
         return Err(Failure::usage("The key is empty", "kv put"));
     }
     let limit = if args.base64 { 2 * MAX_KV_VALUE_BYTES } else { MAX_KV_VALUE_BYTES };
-    let mut value = match input::path_of(&args.data) {
+    let mut value = match input::path_from_argument(&args.data) {
         Some(path) => {
-            input::bytes(path, limit).map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?
+            input::read_bytes(path, limit).map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?
         }
         None => args.data.clone().into_bytes(),
     };
@@ -78,7 +78,7 @@ pub async fn put(args: Put, context: &Context) -> CommandResult {
 }
 
 pub async fn delete(args: Delete, context: &Context) -> CommandResult {
-    let key = super::key(&args.key);
+    let key = super::normalize_key(&args.key);
     // An unset shell variable must not delete the whole store.
     if args.key.is_empty() || (key.is_empty() && !args.recurse) {
         return Err(Failure::usage("The key is empty; to delete all keys, write: -recurse /", "kv delete"));

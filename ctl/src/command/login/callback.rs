@@ -44,31 +44,31 @@ pub fn parameters(url: &str) -> BTreeMap<String, String> {
 
 impl Listener {
     pub async fn bind(address: &str) -> Result<Self, Failure> {
-        let failed = |error: std::io::Error| {
-            let reason = input::reason(&error);
+        let to_failure = |error: std::io::Error| {
+            let reason = input::format_io_error(&error);
             Failure::new(format!(
                 "Error listening on {address}: {reason}; choose another address with -oidc-callback-addr"
             ))
         };
         let addresses: std::collections::BTreeSet<_> =
-            tokio::net::lookup_host(address).await.map_err(failed)?.collect();
+            tokio::net::lookup_host(address).await.map_err(to_failure)?.collect();
         let (mut listeners, mut last_error) = (Vec::new(), std::io::ErrorKind::AddrNotAvailable.into());
         for address in addresses {
             match TcpListener::bind(address).await {
                 Ok(listener) => listeners.push(listener),
                 // The process that holds the port would receive the authorization code.
-                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return Err(failed(error)),
+                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return Err(to_failure(error)),
                 Err(error) => last_error = error,
             }
         }
-        if listeners.is_empty() { Err(failed(last_error)) } else { Ok(Self(listeners)) }
+        if listeners.is_empty() { Err(to_failure(last_error)) } else { Ok(Self(listeners)) }
     }
 
     /// Waits for the request that carries this login's `state`. Other requests are rejected and do not end the wait.
-    pub async fn wait(&self, state: &str) -> Result<Redirect, Failure> {
+    pub async fn wait_for_redirect(&self, state: &str) -> Result<Redirect, Failure> {
         // Browsers open connections ahead of time and leave them idle, so several are read at once.
         let mut requests = FuturesUnordered::new();
-        let waiting = async {
+        let accept_loop = async {
             loop {
                 let accepting = select_all(self.0.iter().map(|listener| Box::pin(listener.accept())));
                 tokio::select! {
@@ -83,10 +83,9 @@ impl Listener {
                 }
             }
         };
-        match timeout(LOGIN_TIMEOUT, waiting).await {
-            Ok(result) => {
-                result.map_err(|error| Failure::new(format!("Error performing login: {}", input::reason(&error))))
-            }
+        match timeout(LOGIN_TIMEOUT, accept_loop).await {
+            Ok(result) => result
+                .map_err(|error| Failure::new(format!("Error performing login: {}", input::format_io_error(&error)))),
             Err(_) => {
                 Err(Failure::new("Error performing login: the browser was not redirected back within 10 minutes"))
             }
@@ -112,7 +111,7 @@ async fn receive(mut stream: TcpStream, state: &str) -> Option<Redirect> {
     while !lines.next_line().await.ok()??.is_empty() {}
     let target = request.strip_prefix("GET ")?.split(' ').next()?;
     let parameters = parameters(target);
-    if target.split('?').next() == Some(PATH) && parameters.get("state").is_some_and(|given| given == state) {
+    if target.split('?').next() == Some(PATH) && parameters.get("state").is_some_and(|received| received == state) {
         return Some(Redirect { parameters, stream });
     }
     respond(stream, "404 Not Found", "This request does not belong to the sign-in in progress.").await;
@@ -134,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_request_with_the_right_state_ends_the_wait() {
+    async fn accepts_only_the_redirect_with_the_matching_state() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.0[0].local_addr().unwrap();
         let browser = async {
@@ -150,7 +149,7 @@ mod tests {
             statuses
         };
         let login = async {
-            let redirect = listener.wait("a+b").await.unwrap();
+            let redirect = listener.wait_for_redirect("a+b").await.unwrap();
             assert_eq!(redirect.parameters["code"], "x y");
             redirect.finish(true).await;
         };

@@ -28,7 +28,7 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let input = arguments::one(&args.input, "<input>", "namespace apply")?;
+    let input = arguments::exactly_one(&args.input, "<input>", "namespace apply")?;
     // A namespace's name has no dot or slash, so with one the argument can only be a path.
     let may_be_name = input != "-" && !input.contains(['.', '/']);
     let namespace = match specfile::read(input) {
@@ -46,16 +46,18 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
         Err(error) => return Err(Failure::new(format!("Error reading {input}: {error}"))),
     };
-    let failed = |error: nomadd_api::ApiError| Failure::request("applying namespace", &error);
-    let request = Request::put("/v1/namespace").json(&namespace).map_err(failed)?;
-    context.client.bytes(request).await.map_err(failed)?;
+    let to_failure = |error: nomadd_api::ApiError| Failure::request("applying namespace", &error);
+    let request = Request::put("/v1/namespace").json(&namespace).map_err(to_failure)?;
+    context.client.bytes(request).await.map_err(to_failure)?;
     println!("Successfully applied namespace {:?}!", namespace.name);
     Ok(0)
 }
 
 /// Reads the named namespace, or creates an empty one, and applies the flags.
 async fn from_name_and_flags(name: &str, args: &Args, context: &Context) -> Result<Namespace, Failure> {
-    let result = context.client.call::<Namespace>(Request::get(format!("/v1/namespace/{}", nomadd_api::segment(name))));
+    let result = context
+        .client
+        .call::<Namespace>(Request::get(format!("/v1/namespace/{}", nomadd_api::encode_path_segment(name))));
     let mut namespace = match result.await {
         Ok(response) => response.value,
         Err(error) if error.is_not_found() => Namespace { name: name.to_owned(), ..Namespace::default() },
@@ -72,35 +74,35 @@ async fn from_name_and_flags(name: &str, args: &Args, context: &Context) -> Resu
 
 fn from_fields(mut fields: Fields) -> Result<Namespace, Failure> {
     let mut namespace = Namespace {
-        name: fields.text("name")?.unwrap_or_default(),
-        description: fields.text("description")?.unwrap_or_default(),
-        quota: fields.text("quota")?.unwrap_or_default(),
-        meta: fields.map("meta")?.unwrap_or_default(),
-        required_extra_claims: fields.map("required_extra_claims")?.unwrap_or_default(),
-        optional_extra_claims: fields.map("optional_extra_claims")?.unwrap_or_default(),
+        name: fields.take_string("name")?.unwrap_or_default(),
+        description: fields.take_string("description")?.unwrap_or_default(),
+        quota: fields.take_string("quota")?.unwrap_or_default(),
+        meta: fields.take_map("meta")?.unwrap_or_default(),
+        required_extra_claims: fields.take_map("required_extra_claims")?.unwrap_or_default(),
+        optional_extra_claims: fields.take_map("optional_extra_claims")?.unwrap_or_default(),
         ..Namespace::default()
     };
-    if let Some(mut block) = fields.block("capabilities")? {
+    if let Some(mut block) = fields.take_block("capabilities")? {
         namespace.capabilities = Some(NamespaceCapabilities {
-            enabled_task_drivers: block.texts("enabled_task_drivers")?.unwrap_or_default(),
-            disabled_task_drivers: block.texts("disabled_task_drivers")?.unwrap_or_default(),
-            enabled_network_modes: block.texts("enabled_network_modes")?.unwrap_or_default(),
-            disabled_network_modes: block.texts("disabled_network_modes")?.unwrap_or_default(),
+            enabled_task_drivers: block.take_strings("enabled_task_drivers")?.unwrap_or_default(),
+            disabled_task_drivers: block.take_strings("disabled_task_drivers")?.unwrap_or_default(),
+            enabled_network_modes: block.take_strings("enabled_network_modes")?.unwrap_or_default(),
+            disabled_network_modes: block.take_strings("disabled_network_modes")?.unwrap_or_default(),
         });
         block.finish()?;
     }
-    if let Some(mut block) = fields.block("node_pool_config")? {
+    if let Some(mut block) = fields.take_block("node_pool_config")? {
         namespace.node_pool_configuration = Some(NamespaceNodePoolConfiguration {
-            default: block.text("default")?.unwrap_or_default(),
-            allowed: block.texts("allowed")?,
-            denied: block.texts("denied")?.unwrap_or_default(),
+            default: block.take_string("default")?.unwrap_or_default(),
+            allowed: block.take_strings("allowed")?,
+            denied: block.take_strings("denied")?.unwrap_or_default(),
         });
         block.finish()?;
     }
     for (block_name, reason) in
         [("vault", "each task selects its own Vault cluster"), ("consul", "an agent has at most one Consul cluster")]
     {
-        if fields.block(block_name)?.is_some() {
+        if fields.take_block(block_name)?.is_some() {
             return Err(Failure::new(format!("Error parsing input: a {block_name} block is not supported: {reason}")));
         }
     }
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_becomes_a_namespace() {
+    fn parses_a_namespace_specification() {
         let text = r#"
             name = "team-b"
             description = "team b"
@@ -128,8 +130,8 @@ mod tests {
               allowed = ["arm*"]
             }
         "#;
-        let read = |text| from_fields(Fields::parse("team-b.hcl", text)?);
-        let namespace = read(text).unwrap_or_else(|failure| panic!("{}", failure.message));
+        let parse_spec = |text| from_fields(Fields::parse("team-b.hcl", text)?);
+        let namespace = parse_spec(text).unwrap_or_else(|failure| panic!("{}", failure.message));
         assert_eq!((namespace.name.as_str(), namespace.meta["owner"].as_str()), ("team-b", "bob"));
         assert_eq!(namespace.required_extra_claims["team"], "b");
         let capabilities = namespace.capabilities.unwrap_or_default();
@@ -140,9 +142,9 @@ mod tests {
         let pools = namespace.node_pool_configuration.unwrap_or_default();
         assert_eq!((pools.default.as_str(), pools.allowed), ("gpu", Some(vec!["arm*".into()])));
         let as_json = r#"{"name": "team-b", "capabilities": {"enabled_task_drivers": ["raw_exec"]}}"#;
-        assert_eq!(read(as_json).map(|namespace| namespace.name).ok().as_deref(), Some("team-b"));
+        assert_eq!(parse_spec(as_json).map(|namespace| namespace.name).ok().as_deref(), Some("team-b"));
         let invalid =
-            read("name = \"a\"\ncapabilities {\n  enabled_drivers = []\n}").err().map(|failure| failure.message);
+            parse_spec("name = \"a\"\ncapabilities {\n  enabled_drivers = []\n}").err().map(|failure| failure.message);
         assert!(
             invalid.as_deref().is_some_and(|text| text.contains("team-b.hcl:3:3") && text.contains("enabled_drivers")),
             "{invalid:?}"

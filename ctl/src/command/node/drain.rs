@@ -67,27 +67,27 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.enable == args.disable && !args.monitor {
         return usage_error("Either the '-enable' or '-disable' flag must be set, unless using '-monitor'");
     }
-    let deadline = deadline(&args)?;
+    let deadline = drain_deadline(&args)?;
     let id =
         eligibility::resolve_node(&args.node, args.local_node, "node drain", "toggling drain mode", &context).await?;
-    let failed = |error: ApiError| Failure::request("toggling drain mode", &error);
-    let found = context.client.call::<Node>(Request::get(format!("/v1/node/{id}"))).await.map_err(failed)?;
-    let node = found.value;
-    let system = if args.ignore_system { SystemJobs::Ignore } else { SystemJobs::Count };
+    let to_failure = |error: ApiError| Failure::request("toggling drain mode", &error);
+    let response = context.client.call::<Node>(Request::get(format!("/v1/node/{id}"))).await.map_err(to_failure)?;
+    let node = response.value;
+    let system_jobs = if args.ignore_system { SystemJobs::Ignore } else { SystemJobs::WaitFor };
     if args.monitor {
         if node.drain_strategy.is_none() {
             eprintln!("No drain strategy set");
             return Ok(0);
         }
-        monitor::line(&format!("Monitoring node {id:?}: Ctrl-C to detach monitoring"));
-        return monitor::watch(&id, system, &context).await;
+        monitor::print_timestamped(&format!("Monitoring node {id:?}: Ctrl-C to detach monitoring"));
+        return monitor::watch(&id, system_jobs, &context).await;
     }
     // A full node ID is unambiguous and needs no confirmation.
     let is_confirmed =
-        args.yes || args.local_node || args.node.first().is_some_and(|given| given.eq_ignore_ascii_case(&id));
+        args.yes || args.local_node || args.node.first().is_some_and(|arg| arg.eq_ignore_ascii_case(&id));
     if !is_confirmed {
         let verb = if args.enable { "enable" } else { "disable" };
-        if !confirm::ask(&format!("Are you sure you want to {verb} drain mode for node {id:?}?"))? {
+        if !confirm::prompt(&format!("Are you sure you want to {verb} drain mode for node {id:?}?"))? {
             println!("Canceling drain toggle");
             return Ok(0);
         }
@@ -95,17 +95,17 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let drain_spec = args.enable.then_some(DrainSpec { deadline, ignore_system_jobs: args.ignore_system });
     let meta = drain_meta(&args, &node);
     let body = NodeUpdateDrainRequest { drain_spec, mark_eligible: !args.keep_ineligible, meta, node_id: id.clone() };
-    let failed = |error: ApiError| Failure::request("updating drain specification", &error);
-    let request = Request::put(format!("/v1/node/{id}/drain")).json(&body).map_err(failed)?;
-    let before = monitor::list_allocations(&id, &context).await?;
-    context.client.bytes(request).await.map_err(failed)?;
+    let to_failure = |error: ApiError| Failure::request("updating drain specification", &error);
+    let request = Request::put(format!("/v1/node/{id}/drain")).json(&body).map_err(to_failure)?;
+    let initial_allocations = monitor::list_allocations(&id, &context).await?;
+    context.client.bytes(request).await.map_err(to_failure)?;
     if args.disable || args.detach {
         println!("Node {id:?} drain strategy {}", if args.enable { "set" } else { "unset" });
         return Ok(0);
     }
-    monitor::line("Ctrl-C to stop monitoring: will not cancel the node drain");
-    monitor::line(&format!("Node {id:?} drain strategy set"));
-    monitor::watch_from(before, &id, system, &context).await
+    monitor::print_timestamped("Ctrl-C to stop monitoring: will not cancel the node drain");
+    monitor::print_timestamped(&format!("Node {id:?} drain strategy set"));
+    monitor::watch_from(initial_allocations, &id, system_jobs, &context).await
 }
 
 fn usage_error<T>(text: &str) -> Result<T, Failure> {
@@ -128,7 +128,7 @@ fn drain_meta(args: &Args, node: &Node) -> BTreeMap<String, String> {
 }
 
 /// Converts the flags into a deadline. A negative one means immediately, and 0 means none.
-fn deadline(args: &Args) -> Result<Duration, Failure> {
+fn drain_deadline(args: &Args) -> Result<Duration, Failure> {
     let has_deadline = args.deadline.is_some();
     if args.disable && (has_deadline || args.force || args.no_deadline || args.ignore_system) {
         return usage_error("-disable can't be combined with flags configuring drain strategy");
@@ -158,33 +158,37 @@ mod tests {
     use nomadd_model::DrainMetadata;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: Args,
     }
 
-    fn args(words: &str) -> Args {
-        Line::parse_from(std::iter::once("drain").chain(words.split_whitespace())).args
+    fn args(command_line: &str) -> Args {
+        TestCli::parse_from(std::iter::once("drain").chain(command_line.split_whitespace())).args
     }
 
     #[test]
-    fn the_flags_mean_one_deadline() {
-        for (words, seconds) in [
+    fn deadline_flags_are_parsed_and_conflicts_rejected() {
+        for (command_line, seconds) in [
             ("--enable", 3600),
             ("--enable --force", -1),
             ("--enable --no-deadline", 0),
             ("--enable --deadline 90s", 90),
         ] {
-            assert_eq!(deadline(&args(words)).unwrap(), Duration::from_secs(seconds), "{words}");
+            assert_eq!(drain_deadline(&args(command_line)).unwrap(), Duration::from_secs(seconds), "{command_line}");
         }
-        for (words, text) in [
+        for (command_line, text) in [
             ("--disable --force", "-disable can't be combined with flags configuring drain strategy"),
             ("--enable --force --deadline 1m", "-deadline can't be combined with -force or -no-deadline"),
             ("--enable --force --no-deadline", "-force and -no-deadline are mutually exclusive"),
             ("--enable --deadline -1m", "A positive drain duration must be given"),
         ] {
-            let words = words.replace("--deadline -1m", "--deadline=-1m");
-            assert_eq!(deadline(&args(&words)).unwrap_err().message.lines().next(), Some(text), "{words}");
+            let command_line = command_line.replace("--deadline -1m", "--deadline=-1m");
+            assert_eq!(
+                drain_deadline(&args(&command_line)).unwrap_err().message.lines().next(),
+                Some(text),
+                "{command_line}"
+            );
         }
     }
 
@@ -193,8 +197,8 @@ mod tests {
         let last_drain =
             DrainMetadata { meta: [("message".to_owned(), "why".to_owned())].into(), ..Default::default() };
         let node = Node { last_drain: Some(last_drain), ..Node::default() };
-        let ended = drain_meta(&args("--disable -m enough --meta who=me"), &node);
-        assert_eq!(ended.keys().map(String::as_str).collect::<Vec<_>>(), ["cancel_message", "message", "who"]);
+        let meta = drain_meta(&args("--disable -m enough --meta who=me"), &node);
+        assert_eq!(meta.keys().map(String::as_str).collect::<Vec<_>>(), ["cancel_message", "message", "who"]);
         assert_eq!(drain_meta(&args("--enable -m again"), &node)["message"], "again");
     }
 }

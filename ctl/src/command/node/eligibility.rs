@@ -31,27 +31,27 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let id = resolve_node(&args.node, args.local_node, "node eligibility", "updating scheduling eligibility", &context)
         .await?;
-    let (word, text) = match args.enable {
+    let (eligibility, text) = match args.enable {
         true => ("eligible", "eligible for scheduling"),
         false => ("ineligible", "ineligible for scheduling"),
     };
-    let body = NodeUpdateEligibilityRequest { eligibility: word.to_owned(), node_id: id.clone() };
-    let failed = |error: ApiError| Failure::request("updating scheduling eligibility", &error);
-    let request = Request::put(format!("/v1/node/{id}/eligibility")).json(&body).map_err(failed)?;
-    context.client.bytes(request).await.map_err(failed)?;
+    let body = NodeUpdateEligibilityRequest { eligibility: eligibility.to_owned(), node_id: id.clone() };
+    let to_failure = |error: ApiError| Failure::request("updating scheduling eligibility", &error);
+    let request = Request::put(format!("/v1/node/{id}/eligibility")).json(&body).map_err(to_failure)?;
+    context.client.bytes(request).await.map_err(to_failure)?;
     println!("Node {id:?} scheduling eligibility set: {text}");
     Ok(0)
 }
 
 /// Resolves the node argument or `-self` to a node ID. `action` names the operation in errors.
 pub async fn resolve_node(
-    words: &[String],
+    args: &[String],
     local_node: bool,
     command: &str,
     action: &str,
     context: &Context,
 ) -> Result<String, Failure> {
-    match (words, local_node) {
+    match (args, local_node) {
         ([], true) => find::local_node_id(context).await,
         ([prefix], false) => {
             Ok(find::node(context, prefix, IdLength::Full, action, "prefix or id").await?.id.to_string())

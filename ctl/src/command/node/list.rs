@@ -15,12 +15,12 @@ pub struct Columns {
     /// Adds the operating system.
     pub os: bool,
     /// Adds the number of running allocations per node.
-    pub running: Option<BTreeMap<NodeId, usize>>,
+    pub running_allocations: Option<BTreeMap<NodeId, usize>>,
 }
 
 /// Formats nodes as a table, in the given order.
-pub fn table(nodes: &[NodeListStub], length: IdLength, columns: Columns) -> String {
-    let verbose = length == IdLength::Full;
+pub fn format_table(nodes: &[NodeListStub], id_length: IdLength, columns: Columns) -> String {
+    let verbose = id_length == IdLength::Full;
     let mut header = vec!["ID"];
     header.extend((!columns.omit_pool).then_some("Node Pool"));
     header.extend(["DC", "Name", "Class"]);
@@ -29,10 +29,10 @@ pub fn table(nodes: &[NodeListStub], length: IdLength, columns: Columns) -> Stri
         header.extend(["Address", "Version"]);
     }
     header.extend(["Drain", "Eligibility", "Status"]);
-    header.extend(columns.running.is_some().then_some("Running Allocs"));
+    header.extend(columns.running_allocations.is_some().then_some("Running Allocs"));
     let mut table = Table::new(&header);
     for node in nodes {
-        let mut row = vec![length.id(node.id)];
+        let mut row = vec![id_length.format(node.id)];
         row.extend((!columns.omit_pool).then(|| node.node_pool.to_string()));
         row.extend([&*node.datacenter, &*node.name, or_none(&node.node_class)].map(str::to_owned));
         row.extend(columns.os.then(|| {
@@ -44,9 +44,12 @@ pub fn table(nodes: &[NodeListStub], length: IdLength, columns: Columns) -> Stri
         }
         row.extend([node.drain.to_string(), node.scheduling_eligibility.to_string(), node.status.to_string()]);
         row.extend(
-            columns.running.as_ref().map(|counts| counts.get(&node.id).copied().unwrap_or_default().to_string()),
+            columns
+                .running_allocations
+                .as_ref()
+                .map(|counts| counts.get(&node.id).copied().unwrap_or_default().to_string()),
         );
-        table.row(row);
+        table.add_row(row);
     }
-    table.text()
+    table.render()
 }

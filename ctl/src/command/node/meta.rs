@@ -10,7 +10,7 @@ use crate::command::find;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::Block;
+use crate::table::KeyValueBlock;
 use crate::text::IdLength;
 
 /// The `node meta` subcommands.
@@ -55,8 +55,8 @@ impl Meta {
     }
 }
 
-async fn node(given: Option<&String>, context: &Context) -> Result<String, Failure> {
-    match given {
+async fn resolve_node_id(id_prefix: Option<&String>, context: &Context) -> Result<String, Failure> {
+    match id_prefix {
         None => Ok(String::new()),
         Some(prefix) => {
             let found = find::node(context, prefix, IdLength::Short, "querying node", "prefix or id").await?;
@@ -69,22 +69,22 @@ async fn apply(args: Apply, context: &Context) -> CommandResult {
     if args.pairs.is_empty() && args.unset.is_empty() {
         return Err(Failure::usage("Must specify meta key-value pairs or use -unset", "node meta apply"));
     }
-    let id = node(args.node_id.as_ref(), context).await?;
+    let id = resolve_node_id(args.node_id.as_ref(), context).await?;
     let mut meta: BTreeMap<&str, Value> = args.unset.iter().map(|key| (key.as_str(), Value::Null)).collect();
     for pair in &args.pairs {
         // As in Nomad, a key alone gets the empty value.
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         meta.insert(key, value.into());
     }
-    let failed = |error: ApiError| Failure::request("applying dynamic node metadata", &error);
+    let to_failure = |error: ApiError| Failure::request("applying dynamic node metadata", &error);
     let request = Request::post("/v1/client/metadata").query("node_id", &id);
-    let request = request.json(&json!({ "NodeID": id, "Meta": meta })).map_err(failed)?;
-    context.client.bytes(request).await.map_err(failed)?;
+    let request = request.json(&json!({ "NodeID": id, "Meta": meta })).map_err(to_failure)?;
+    context.client.bytes(request).await.map_err(to_failure)?;
     Ok(0)
 }
 
 async fn read(args: Read, context: &Context) -> CommandResult {
-    let id = node(args.node_id.as_ref(), context).await?;
+    let id = resolve_node_id(args.node_id.as_ref(), context).await?;
     let request = Request::get("/v1/client/metadata").query("node_id", id);
     let response = context.client.call::<Value>(request).await;
     let value = response.map_err(|error| Failure::request("reading dynamic node metadata", &error))?.value;
@@ -92,18 +92,19 @@ async fn read(args: Read, context: &Context) -> CommandResult {
         print!("{text}");
         return Ok(0);
     }
-    let part = |title: &str, key: &str| format!("{}\n{}", context.bold(title), pairs(&value[key]));
+    let section = |title: &str, key: &str| format!("{}\n{}", context.bold(title), format_pairs(&value[key]));
     println!(
         "{}",
-        [part("All Meta", "Meta"), part("Dynamic Meta", "Dynamic"), part("Static Meta", "Static")].join("\n\n")
+        [section("All Meta", "Meta"), section("Dynamic Meta", "Dynamic"), section("Static Meta", "Static")]
+            .join("\n\n")
     );
     Ok(0)
 }
 
-fn pairs(value: &Value) -> String {
-    let mut block = Block::new();
+fn format_pairs(value: &Value) -> String {
+    let mut block = KeyValueBlock::new();
     for (key, value) in value.as_object().into_iter().flatten() {
-        block.put(key, value.as_str().unwrap_or("<unset>"));
+        block.add(key, value.as_str().unwrap_or("<unset>"));
     }
-    block.text()
+    block.render()
 }

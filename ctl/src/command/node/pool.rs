@@ -16,7 +16,7 @@ use crate::command::{arguments, job};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{IdLength, or_none};
 
 /// The `node pool` subcommands.
@@ -38,7 +38,7 @@ pub enum Pool {
     Nodes(ShowArgs),
 }
 
-/// Arguments of `node pool info`, `jobs` and `nodes`.
+/// Arguments of `node pool info`, `format_jobs` and `format_nodes`.
 #[derive(Debug, clap::Args)]
 pub struct ShowArgs {
     /// The pool's name
@@ -92,21 +92,21 @@ impl Pool {
             Self::Apply(args) => apply::run(args, context).await,
             Self::Delete(args) => delete::run(args, context).await,
             Self::Init(args) => init::run(&args),
-            Self::Info(args) => show_one(args, &context, "", info).await,
-            Self::Jobs(args) => show_one(args, &context, "/jobs", jobs).await,
-            Self::Nodes(args) => show_one(args, &context, "/nodes", nodes).await,
+            Self::Info(args) => show_one(args, &context, "", format_info).await,
+            Self::Jobs(args) => show_one(args, &context, "/jobs", format_jobs).await,
+            Self::Nodes(args) => show_one(args, &context, "/nodes", format_nodes).await,
             Self::List(args) => show_all(args, &context).await,
         }
     }
 }
 
 /// Shows one pool, for the top-level `status` command.
-pub async fn info_of(name: &str, output: Output, context: &Context) -> CommandResult {
+pub async fn show_info(name: &str, output: Output, context: &Context) -> CommandResult {
     show_one(
         ShowArgs { pool: vec![name.to_owned()], verbose: false, filter: String::new(), page: Page::default(), output },
         context,
         "",
-        info,
+        format_info,
     )
     .await
 }
@@ -116,17 +116,23 @@ async fn show_all(args: List, context: &Context) -> CommandResult {
     let response = context.client.call::<Value>(request).await;
     let response = response.map_err(|error| Failure::request("querying node pools", &error))?;
     let (value, next_token) = (response.value, response.meta.next_token);
-    if let Some(text) = args.output.render_complete(&value, NodePool::complete)? {
+    if let Some(text) = args.output.render_with_omitted_fields(&value, NodePool::complete)? {
         print!("{text}");
         return Ok(0);
     }
-    let pools: Vec<NodePool> = read::<Option<_>>(value)?.unwrap_or_default();
+    let pools: Vec<NodePool> = decode::<Option<_>>(value)?.unwrap_or_default();
     let mut table = Table::new(&["Name", "Description"]);
     for pool in &pools {
-        table.row([&pool.name, or_none(&pool.description)]);
+        table.add_row([&pool.name, or_none(&pool.description)]);
     }
-    println!("{}", if table.is_empty() { "No node pools".to_owned() } else { table.text() });
-    page::print_next("node pool list", &[("filter", &args.filter)], args.page.per_page, &next_token, context);
+    println!("{}", if table.is_empty() { "No node pools".to_owned() } else { table.render() });
+    page::print_next_page_command(
+        "node pool list",
+        &[("filter", &args.filter)],
+        args.page.per_page,
+        &next_token,
+        context,
+    );
     Ok(0)
 }
 
@@ -134,11 +140,11 @@ async fn show_one(
     args: ShowArgs,
     context: &Context,
     subpath: &str,
-    show: fn(Value, &ShowArgs, &Context) -> Result<String, Failure>,
+    format_text: fn(Value, &ShowArgs, &Context) -> Result<String, Failure>,
 ) -> CommandResult {
     let command = if subpath.is_empty() { "info" } else { subpath.trim_start_matches('/') };
-    let name = arguments::one(&args.pool, "<node-pool>", &format!("node pool {command}"))?;
-    let path = format!("/v1/node/pool/{}{subpath}", nomadd_api::segment(name));
+    let name = arguments::exactly_one(&args.pool, "<node-pool>", &format!("node pool {command}"))?;
+    let path = format!("/v1/node/pool/{}{subpath}", nomadd_api::encode_path_segment(name));
     let request = args.page.apply_to(Request::get(path).query("filter", &args.filter));
     let (value, next_token) = match context.client.call::<Value>(request).await {
         Ok(response) => (response.value, response.meta.next_token),
@@ -148,57 +154,67 @@ async fn show_one(
     match args.output.render(&value)? {
         Some(text) => print!("{text}"),
         None => {
-            println!("{}", show(value, &args, context)?);
+            println!("{}", format_text(value, &args, context)?);
             let command = format!("node pool {command} {name}");
-            page::print_next(&command, &[("filter", &args.filter)], args.page.per_page, &next_token, context);
+            page::print_next_page_command(
+                &command,
+                &[("filter", &args.filter)],
+                args.page.per_page,
+                &next_token,
+                context,
+            );
         }
     }
     Ok(0)
 }
 
-fn read<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
+fn decode<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
     serde_json::from_value(value).map_err(|error| Failure::request("querying node pools", &ApiError::Decode(error)))
 }
 
-fn info(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {
-    let pool: NodePool = read(value)?;
-    let mut block = Block::new().with("Name", &pool.name).with("Description", &pool.description);
+fn format_info(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {
+    let pool: NodePool = decode(value)?;
+    let mut block = KeyValueBlock::new().with("Name", &pool.name).with("Description", &pool.description);
     if pool.node_identity_ttl.0 != 0 {
-        block.put("Node Identity TTL", pool.node_identity_ttl);
+        block.add("Node Identity TTL", pool.node_identity_ttl);
     }
-    let mut meta = Block::new();
-    pool.meta.iter().for_each(|(key, value)| meta.put(key, value));
-    let meta = if pool.meta.is_empty() { "No metadata".to_owned() } else { meta.text() };
+    let mut meta = KeyValueBlock::new();
+    pool.meta.iter().for_each(|(key, value)| meta.add(key, value));
+    let meta = if pool.meta.is_empty() { "No metadata".to_owned() } else { meta.render() };
     let scheduler = match &pool.scheduler_configuration {
         None => "No scheduler configuration".to_owned(),
         Some(scheduler) => {
-            let mut block = Block::new();
+            let mut block = KeyValueBlock::new();
             if !scheduler.scheduler_algorithm.is_empty() {
-                block.put("Scheduler Algorithm", &scheduler.scheduler_algorithm);
+                block.add("Scheduler Algorithm", &scheduler.scheduler_algorithm);
             }
             if let Some(enabled) = scheduler.memory_oversubscription_enabled {
-                block.put("Memory Oversubscription Enabled", enabled);
+                block.add("Memory Oversubscription Enabled", enabled);
             }
-            block.text()
+            block.render()
         }
     };
-    let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    let parts = [block.text(), titled("Metadata", meta), titled("Scheduler Configuration", scheduler)];
+    let section = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
+    let parts = [block.render(), section("Metadata", meta), section("Scheduler Configuration", scheduler)];
     Ok(parts.join("\n\n"))
 }
 
-fn nodes(value: Value, args: &ShowArgs, _: &Context) -> Result<String, Failure> {
-    let nodes: Vec<NodeListStub> = read::<Option<_>>(value)?.unwrap_or_default();
+fn format_nodes(value: Value, args: &ShowArgs, _: &Context) -> Result<String, Failure> {
+    let nodes: Vec<NodeListStub> = decode::<Option<_>>(value)?.unwrap_or_default();
     if nodes.is_empty() {
         return Ok("No nodes".to_owned());
     }
-    Ok(list::table(&nodes, IdLength::of(args.verbose), Columns { omit_pool: true, ..Columns::default() }))
+    Ok(list::format_table(
+        &nodes,
+        IdLength::from_verbose(args.verbose),
+        Columns { omit_pool: true, ..Columns::default() },
+    ))
 }
 
-fn jobs(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {
-    let jobs: Vec<JobListStub> = read::<Option<_>>(value)?.unwrap_or_default();
+fn format_jobs(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {
+    let jobs: Vec<JobListStub> = decode::<Option<_>>(value)?.unwrap_or_default();
     if jobs.is_empty() {
         return Ok("No jobs".to_owned());
     }
-    Ok(job::resolve::list(&jobs, context.client.namespace == "*"))
+    Ok(job::resolve::format_table(&jobs, context.client.namespace == "*"))
 }

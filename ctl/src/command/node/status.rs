@@ -10,10 +10,10 @@ use super::list::{self, Columns};
 use crate::command::find;
 use crate::command::page;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::hint;
 use crate::output::Output;
-use crate::show::allocations::newest_first_json;
+use crate::show::allocations::sort_json_newest_first;
 use crate::text::{self, IdLength};
 
 pub mod block;
@@ -68,7 +68,7 @@ pub struct NodeView {
     /// Host statistics, or `None` if the node did not respond.
     pub stats: Option<HostStats>,
     /// The resource usage of its running allocations.
-    pub usage: Vec<AllocResourceUsage>,
+    pub resource_usage: Vec<AllocResourceUsage>,
     /// The CSI volumes that are in use on it.
     pub csi_volumes: Vec<nomadd_model::CSIVolumeListStub>,
 }
@@ -108,17 +108,17 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
         .query("filter", &args.filter)
         .query("per_page", args.per_page.map(|count| count.to_string()).unwrap_or_default())
         .query("next_token", &args.page_token);
-    let failed = |error: &ApiError| Failure::request("querying node status", error);
-    let mut response = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?;
-    newest_first_json(&mut response.value);
+    let to_failure = |error: &ApiError| Failure::request("querying node status", error);
+    let mut response = context.client.call::<Value>(request).await.map_err(|error| to_failure(&error))?;
+    sort_json_newest_first(&mut response.value);
     if let Some(text) = args.output.render(&response.value)? {
         print!("{text}");
         return Ok(0);
     }
     let nodes: Option<Vec<NodeListStub>> =
-        serde_json::from_value(response.value).map_err(|error| failed(&ApiError::Decode(error)))?;
+        serde_json::from_value(response.value).map_err(|error| to_failure(&ApiError::Decode(error)))?;
     let nodes = nodes.unwrap_or_default();
-    let length = IdLength::of(args.verbose);
+    let id_length = IdLength::from_verbose(args.verbose);
     if nodes.is_empty() {
         println!("{}", if args.filter.is_empty() { "No nodes registered" } else { "No nodes match the filter" });
     } else if args.quiet {
@@ -126,14 +126,23 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
         nodes.iter().for_each(|node| println!("{}", node.id));
         return Ok(0);
     } else {
-        let running = match args.allocs {
+        let running_allocations = match args.allocs {
             true => Some(count_running(&context.client, &nodes).await?),
             false => None,
         };
-        println!("{}", list::table(&nodes, length, Columns { omit_pool: false, os: args.os, running }));
+        println!(
+            "{}",
+            list::format_table(&nodes, id_length, Columns { omit_pool: false, os: args.os, running_allocations })
+        );
     }
-    page::print_next("node status", &[("filter", &args.filter)], args.per_page, &response.meta.next_token, context);
-    hint::web_ui(context, "and manage Nomad clients", "/clients").await;
+    page::print_next_page_command(
+        "node status",
+        &[("filter", &args.filter)],
+        args.per_page,
+        &response.meta.next_token,
+        context,
+    );
+    hint::print_web_ui_link(context, "and manage Nomad clients", "/clients").await;
     Ok(0)
 }
 
@@ -144,7 +153,7 @@ async fn count_running(
 ) -> Result<BTreeMap<nomadd_model::NodeId, usize>, Failure> {
     let mut counts = BTreeMap::new();
     for node in nodes {
-        let count = allocations(client, &node.id.to_string()).await?.iter().filter(|found| is_running(found)).count();
+        let count = allocations(client, &node.id.to_string()).await?.iter().filter(|stub| is_running(stub)).count();
         counts.insert(node.id, count);
     }
     Ok(counts)
@@ -155,41 +164,41 @@ fn is_running(allocation: &AllocationListStub) -> bool {
 }
 
 async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult {
-    let length = IdLength::of(args.verbose);
-    let found = find::node(context, prefix, length, "querying node info", "prefix").await?;
-    let id = found.id.to_string();
-    let failed = |error: ApiError| Failure::request("querying node info", &error);
-    let value = context.client.call::<Value>(Request::get(format!("/v1/node/{id}"))).await.map_err(failed)?.value;
-    if let Some(text) = args.output.render_complete(&value, Node::complete)? {
+    let id_length = IdLength::from_verbose(args.verbose);
+    let stub = find::node(context, prefix, id_length, "querying node info", "prefix").await?;
+    let id = stub.id.to_string();
+    let to_failure = |error: ApiError| Failure::request("querying node info", &error);
+    let value = context.client.call::<Value>(Request::get(format!("/v1/node/{id}"))).await.map_err(to_failure)?.value;
+    if let Some(text) = args.output.render_with_omitted_fields(&value, Node::complete)? {
         print!("{text}");
         return Ok(0);
     }
-    let node: Node = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
+    let node: Node = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
     let allocations = allocations(&context.client, &id).await?;
     let mut view = NodeView { node, allocations, ..NodeView::default() };
     if !view.node.csi_node_plugins.is_empty() {
         match find::with_namespace(context, "*").client.csi_volumes("", &id).await {
             Ok(volumes) => view.csi_volumes = volumes,
-            Err(error) => eprintln!("error fetching the node's CSI volumes: {}", chain(&error)),
+            Err(error) => eprintln!("error fetching the node's CSI volumes: {}", format_error_chain(&error)),
         }
     }
     if !args.short && view.node.status != NodeStatus::Down {
         let request = Request::get("/v1/client/stats").query("node_id", &id);
         match context.client.call(request).await {
             Ok(response) => view.stats = Some(response.value),
-            Err(error) => eprintln!("error fetching node stats: {}", chain(&error)),
+            Err(error) => eprintln!("error fetching node stats: {}", format_error_chain(&error)),
         }
-        for allocation in view.allocations.iter().filter(|found| is_running(found)) {
+        for allocation in view.allocations.iter().filter(|stub| is_running(stub)) {
             let request = Request::get(format!("/v1/client/allocation/{}/stats", allocation.id));
             // An allocation that has ended in the meantime has no statistics.
             if let Ok(response) = context.client.call(request).await {
-                view.usage.push(response.value);
+                view.resource_usage.push(response.value);
             }
         }
     }
     let options = details::Options { short: args.short, stats: args.stats, verbose: args.verbose };
-    println!("{}", details::text(&view, options, context, text::now()));
-    hint::web_ui(context, "client details and metrics", &format!("/clients/{id}")).await;
+    println!("{}", details::format_details(&view, options, context, text::now()));
+    hint::print_web_ui_link(context, "client details and metrics", &format!("/clients/{id}")).await;
     Ok(0)
 }
 
@@ -198,7 +207,7 @@ async fn allocations(client: &Client, id: &str) -> Result<Vec<AllocationListStub
         Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*"),
     );
     let response = response.await.map_err(|error| Failure::request("querying node allocations", &error))?;
-    let mut found = response.value.unwrap_or_default();
-    found.sort_by_key(|found| std::cmp::Reverse((found.create_index, found.create_time)));
-    Ok(found)
+    let mut stubs = response.value.unwrap_or_default();
+    stubs.sort_by_key(|stubs| std::cmp::Reverse((stubs.create_index, stubs.create_time)));
+    Ok(stubs)
 }

@@ -11,7 +11,7 @@ use nomadd_api::{Address, BasicAuth, Request, TlsSettings};
 use crate::command::alloc::stream::{self, Destination};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::input::MAX_UPLOAD_BYTES;
 
 /// Arguments of `operator api`.
@@ -41,7 +41,7 @@ pub struct Args {
 
 /// Sends the request and prints the response body unchanged, whatever its status.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let (agent, path) = split_url(arguments::one(&args.path, "<path>", "operator api")?);
+    let (agent, path) = split_url(arguments::exactly_one(&args.path, "<path>", "operator api")?);
     let context = match agent {
         Some(agent) => switch_agent(agent, context)?,
         None => context,
@@ -51,13 +51,13 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         None => body_from_stdin(args.method.as_deref())?,
     };
     let method = args.method.clone().unwrap_or_else(|| if body.is_some() { "POST" } else { "GET" }.to_owned());
-    let invalid = || Failure::new(format!("Error parsing request: {method:?} is not an HTTP method"));
+    let invalid_method = || Failure::new(format!("Error parsing request: {method:?} is not an HTTP method"));
     if args.dryrun {
         let body = args.body.as_deref().or(body.is_some().then_some("-"));
-        println!("{}", curl(&method, &path, body, &args.header, &args.filter, &context));
+        println!("{}", curl_command(&method, &path, body, &args.header, &args.filter, &context));
         return Ok(0);
     }
-    let mut request = Request::with_method(&method, &path).ok_or_else(invalid)?.query("filter", &args.filter);
+    let mut request = Request::with_method(&method, &path).ok_or_else(invalid_method)?.query("filter", &args.filter);
     for header in &args.header {
         let Some((name, value)) = header.split_once(':') else {
             return Err(Failure::new(format!("Error parsing header {header:?}: expected NAME: VALUE")));
@@ -70,8 +70,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.verbose {
         eprintln!("> {method} {path} HTTP/1.1\n>\n* Sending request and receiving response...");
     }
-    let failed = |text: String| Failure::new(format!("Error performing request: {text}"));
-    let response = context.client.send_any(request).await.map_err(|error| failed(chain(&error)))?;
+    let to_failure = |text: String| Failure::new(format!("Error performing request: {text}"));
+    let response =
+        context.client.send_unchecked(request).await.map_err(|error| to_failure(format_error_chain(&error)))?;
     if args.verbose {
         eprintln!("< {:?} {}", response.version(), response.status());
         for (name, value) in response.headers() {
@@ -81,10 +82,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let status = response.status();
     let (mut response_body, mut is_empty) = (response.into_body(), true);
     while let Some(frame) = response_body.frame().await {
-        let frame = frame.map_err(|error| failed(chain(&error)))?;
+        let frame = frame.map_err(|error| to_failure(format_error_chain(&error)))?;
         if let Ok(data) = frame.into_data() {
             is_empty &= data.is_empty();
-            stream::put(Destination::Stdout, &data)?;
+            stream::write_output(Destination::Stdout, &data)?;
         }
     }
     if is_empty && !status.is_success() && !args.verbose {
@@ -101,10 +102,11 @@ fn split_url(text: &str) -> (Option<&str>, String) {
     if text.starts_with('/') {
         return (None, text.to_owned());
     }
-    let scheme = ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme)).map_or(0, str::len);
-    let end = text[scheme..].find(['/', '?']).map_or(text.len(), |index| scheme + index);
+    let scheme_len =
+        ["http://", "https://"].into_iter().find(|scheme_len| text.starts_with(scheme_len)).map_or(0, str::len);
+    let end = text[scheme_len..].find(['/', '?']).map_or(text.len(), |index| scheme_len + index);
     let (agent, path) = text.split_at(end);
-    if scheme == 0 && !agent.contains([':', '.']) {
+    if scheme_len == 0 && !agent.contains([':', '.']) {
         return (None, format!("/v1/{text}"));
     }
     (Some(agent), if path.starts_with('/') { path.to_owned() } else { format!("/{path}") })
@@ -112,8 +114,8 @@ fn split_url(text: &str) -> (Option<&str>, String) {
 
 /// Switches to another agent. Without a scheme, it uses HTTPS if TLS is configured.
 fn switch_agent(agent: &str, context: Context) -> Result<Context, Failure> {
-    let encrypted = matches!(context.client.address, Address::Tls { .. }) || context.tls != TlsSettings::default();
-    match (agent.contains("://"), encrypted) {
+    let uses_tls = matches!(context.client.address, Address::Tls { .. }) || context.tls != TlsSettings::default();
+    match (agent.contains("://"), uses_tls) {
         (true, _) => context.with_address(agent),
         (false, true) => context.with_address(&format!("https://{agent}")),
         (false, false) => context.with_address(&format!("http://{agent}")),
@@ -121,26 +123,26 @@ fn switch_agent(agent: &str, context: Context) -> Result<Context, Failure> {
 }
 
 /// Standard input as a file.
-fn stdin() -> std::io::Result<File> {
+fn stdin_file() -> std::io::Result<File> {
     Ok(File::from(std::io::stdin().as_fd().try_clone_to_owned()?))
 }
 
 /// Reads the body from standard input if it is meant for this request. Empty input means no body. Without `-X`, only an
 /// unread regular file counts: a pipe may never close, or may hold the input of an enclosing shell loop.
 fn body_from_stdin(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
-    let failed = |error: std::io::Error| Failure::new(format!("Error reading stdin: {error}"));
-    let mut input = stdin().map_err(failed)?;
-    let kind = input.metadata().map_err(failed)?.file_type();
+    let to_failure = |error: std::io::Error| Failure::new(format!("Error reading stdin: {error}"));
+    let mut input = stdin_file().map_err(to_failure)?;
+    let kind = input.metadata().map_err(to_failure)?.file_type();
     let is_body = match method {
         // A terminal and /dev/null are not read.
         Some("POST" | "PUT" | "PATCH") => !kind.is_char_device(),
         Some(_) => false,
-        None => kind.is_file() && input.stream_position().map_err(failed)? == 0,
+        None => kind.is_file() && input.stream_position().map_err(to_failure)? == 0,
     };
     if !is_body {
         return Ok(None);
     }
-    let bytes = crate::input::stream(input, MAX_UPLOAD_BYTES)
+    let bytes = crate::input::read_stream(input, MAX_UPLOAD_BYTES)
         .map_err(|error| Failure::new(format!("Error reading stdin: {error}")))?;
     Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
 }
@@ -148,40 +150,48 @@ fn body_from_stdin(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
 /// Whether standard input is a pipe with unread data. Never blocks.
 fn has_unread_input() -> bool {
     let is_pipe = |input: &File| input.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
-    stdin().is_ok_and(|input| is_pipe(&input) && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0))
+    stdin_file().is_ok_and(|input| is_pipe(&input) && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0))
 }
 
 fn read_body(body: &str) -> Result<Vec<u8>, Failure> {
-    let Some(path) = crate::input::path_of(body) else { return Ok(body.as_bytes().to_vec()) };
+    let Some(path) = crate::input::path_from_argument(body) else { return Ok(body.as_bytes().to_vec()) };
     let name = if path == "-" { "standard input" } else { path };
-    crate::input::bytes(path, MAX_UPLOAD_BYTES)
+    crate::input::read_bytes(path, MAX_UPLOAD_BYTES)
         .map_err(|error| Failure::new(format!("Error reading body from {name}: {error}")))
 }
 
 /// Formats the request as a curl command. The token and password appear only as variable references or placeholders.
-fn curl(method: &str, path: &str, body: Option<&str>, headers: &[String], filter: &str, context: &Context) -> String {
-    let quoted = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
-    let mut words = vec!["curl".to_owned(), "-X".to_owned(), method.to_owned()];
+fn curl_command(
+    method: &str,
+    path: &str,
+    body: Option<&str>,
+    headers: &[String],
+    filter: &str,
+    context: &Context,
+) -> String {
+    let shell_quote = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
+    let mut curl_args = vec!["curl".to_owned(), "-X".to_owned(), method.to_owned()];
     if let Some(body) = body {
-        words.extend(["--data-binary".to_owned(), quoted(if body == "-" { "@-" } else { body })]);
+        curl_args.extend(["--data-binary".to_owned(), shell_quote(if body == "-" { "@-" } else { body })]);
     }
     for header in headers {
-        words.extend(["-H".to_owned(), quoted(header)]);
+        curl_args.extend(["-H".to_owned(), shell_quote(header)]);
     }
     if !context.client.token.is_empty() {
-        words.extend(["-H".to_owned(), "\"X-Nomad-Token: ${NOMAD_TOKEN}\"".to_owned()]);
+        curl_args.extend(["-H".to_owned(), "\"X-Nomad-Token: ${NOMAD_TOKEN}\"".to_owned()]);
     }
     if let Some(user) = &context.client.basic {
-        let variable = std::env::var("NOMAD_HTTP_AUTH").is_ok_and(|text| BasicAuth::of(&text) == *user);
-        let word = if variable { "\"${NOMAD_HTTP_AUTH}\"" } else { "USER:PASSWORD" };
-        words.extend(["-u".to_owned(), word.to_owned()]);
+        let is_from_env =
+            std::env::var("NOMAD_HTTP_AUTH").is_ok_and(|text| BasicAuth::from_credentials(&text) == *user);
+        let credentials = if is_from_env { "\"${NOMAD_HTTP_AUTH}\"" } else { "USER:PASSWORD" };
+        curl_args.extend(["-u".to_owned(), credentials.to_owned()]);
     }
     let mut url = format!("{}{path}", context.client.address);
     let (namespace, region) = (context.client.namespace.as_str(), context.client.region.as_str());
     let pairs = [("filter", filter), ("namespace", namespace), ("region", region)];
     for (name, value) in pairs.into_iter().filter(|(_, value)| !value.is_empty()) {
         let separator = if url.contains('?') { '&' } else { '?' };
-        url.push_str(&format!("{separator}{name}={}", nomadd_api::segment(value)));
+        url.push_str(&format!("{separator}{name}={}", nomadd_api::encode_path_segment(value)));
     }
     let tls = &context.tls;
     if matches!(context.client.address, Address::Tls { .. }) {
@@ -192,23 +202,23 @@ fn curl(method: &str, path: &str, body: Option<&str>, headers: &[String], filter
             ("--key", &tls.client_key),
         ];
         for (flag, file) in files {
-            words.extend(file.iter().flat_map(|file| [flag.to_owned(), quoted(&file.display().to_string())]));
+            curl_args.extend(file.iter().flat_map(|file| [flag.to_owned(), shell_quote(&file.display().to_string())]));
         }
         if tls.verification == nomadd_api::Verification::Skipped {
-            words.push("--insecure".to_owned());
+            curl_args.push("--insecure".to_owned());
         }
     }
-    words.push(quoted(&url));
-    words.join(" ")
+    curl_args.push(shell_quote(&url));
+    curl_args.join(" ")
 }
 
 /// Capitalises each word of a header name.
 fn canonical_header_name(name: &str) -> String {
-    let word = |word: &str| {
-        let mut letters = word.chars();
+    let capitalize = |capitalize: &str| {
+        let mut letters = capitalize.chars();
         letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
     };
-    name.split('-').map(word).collect::<Vec<_>>().join("-")
+    name.split('-').map(capitalize).collect::<Vec<_>>().join("-")
 }
 
 #[cfg(test)]
@@ -216,12 +226,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_shown_as_they_are_sent() {
+    fn header_names_are_canonicalized() {
         assert_eq!(canonical_header_name("x-nomad-index"), "X-Nomad-Index");
     }
 
     #[test]
-    fn a_url_names_the_agent_and_a_word_only_the_path() {
+    fn splits_a_url_into_agent_address_and_path() {
         for (text, agent, path) in [
             ("/v1/jobs", None, "/v1/jobs"),
             ("jobs?filter=Status.x", None, "/v1/jobs?filter=Status.x"),

@@ -13,16 +13,16 @@ use crate::table::Table;
 #[derive(Debug, Subcommand)]
 pub enum Autopilot {
     /// Show the configuration
-    GetConfig(Get),
+    GetConfig(GetArgs),
     /// Show the health of each server
-    Health(Get),
+    Health(GetArgs),
     /// Change the configuration
-    SetConfig(Set),
+    SetConfig(SetArgs),
 }
 
 /// Arguments of `operator autopilot set-config`. Omitted settings keep their values.
 #[derive(Debug, clap::Args)]
-pub struct Set {
+pub struct SetArgs {
     /// Whether dead servers are removed
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     cleanup_dead_servers: Option<bool>,
@@ -40,12 +40,17 @@ pub struct Set {
     server_stabilization_time: Option<String>,
 }
 
-async fn set(args: Set, context: &Context) -> CommandResult {
-    let Set { cleanup_dead_servers, last_contact_threshold, max_trailing_logs, min_quorum, server_stabilization_time } =
-        args;
+async fn set_config(args: SetArgs, context: &Context) -> CommandResult {
+    let SetArgs {
+        cleanup_dead_servers,
+        last_contact_threshold,
+        max_trailing_logs,
+        min_quorum,
+        server_stabilization_time,
+    } = args;
     let path = "/v1/operator/autopilot/configuration";
-    let failed = |error: &ApiError| Failure::request("querying Autopilot configuration", error);
-    let mut config = context.client.call::<Value>(Request::get(path)).await.map_err(|error| failed(&error))?.value;
+    let to_failure = |error: &ApiError| Failure::request("querying Autopilot configuration", error);
+    let mut config = context.client.call::<Value>(Request::get(path)).await.map_err(|error| to_failure(&error))?.value;
     let changes = [
         ("CleanupDeadServers", cleanup_dead_servers.map(Value::from)),
         ("LastContactThreshold", last_contact_threshold.map(Value::from)),
@@ -59,9 +64,9 @@ async fn set(args: Set, context: &Context) -> CommandResult {
         }
     }
     let index = config["ModifyIndex"].as_u64().unwrap_or_default().to_string();
-    let request = Request::put(path).query("cas", &index).json(&config).map_err(|error| failed(&error))?;
-    let set = context.client.call::<bool>(request).await;
-    if set.map_err(|error| Failure::request("setting Autopilot configuration", &error))?.value {
+    let request = Request::put(path).query("cas", &index).json(&config).map_err(|error| to_failure(&error))?;
+    let result = context.client.call::<bool>(request).await;
+    if result.map_err(|error| Failure::request("setting Autopilot configuration", &error))?.value {
         println!("Configuration updated!");
         Ok(0)
     } else {
@@ -71,13 +76,13 @@ async fn set(args: Set, context: &Context) -> CommandResult {
 
 /// Arguments of `operator autopilot get-config` and `health`.
 #[derive(Debug, clap::Args)]
-pub struct Get {
+pub struct GetArgs {
     #[command(flatten)]
     output: Output,
 }
 
 /// The keys of the configuration in Nomad's order.
-const KEYS: &[&str] = &[
+const CONFIG_KEYS: &[&str] = &[
     "CleanupDeadServers",
     "LastContactThreshold",
     "MaxTrailingLogs",
@@ -91,10 +96,10 @@ const KEYS: &[&str] = &[
 impl Autopilot {
     /// Runs the selected subcommand.
     pub async fn run(self, context: Context) -> CommandResult {
-        let (args, path, show): (_, _, fn(&Value) -> String) = match self {
-            Self::GetConfig(args) => (args, "configuration", configuration),
-            Self::Health(args) => (args, "health", health),
-            Self::SetConfig(args) => return set(args, &context).await,
+        let (args, path, format_text): (_, _, fn(&Value) -> String) = match self {
+            Self::GetConfig(args) => (args, "configuration", format_configuration),
+            Self::Health(args) => (args, "health", format_health),
+            Self::SetConfig(args) => return set_config(args, &context).await,
         };
         let response = context.client.call::<Value>(Request::get(format!("/v1/operator/autopilot/{path}"))).await;
         let (value, code) = match response {
@@ -106,7 +111,7 @@ impl Autopilot {
         };
         match args.output.render(&value)? {
             Some(text) => print!("{text}"),
-            None => println!("{}", show(&value)),
+            None => println!("{}", format_text(&value)),
         }
         Ok(code)
     }
@@ -129,11 +134,11 @@ fn format_value(value: &Value) -> String {
     }
 }
 
-fn configuration(config: &Value) -> String {
-    KEYS.iter().map(|key| format!("{key} = {}", format_value(&config[key]))).collect::<Vec<_>>().join("\n")
+fn format_configuration(config: &Value) -> String {
+    CONFIG_KEYS.iter().map(|key| format!("{key} = {}", format_value(&config[key]))).collect::<Vec<_>>().join("\n")
 }
 
-fn health(health: &Value) -> String {
+fn format_health(health: &Value) -> String {
     let voters: Vec<String> = health["Voters"].as_array().into_iter().flatten().map(format_value).collect();
     let mut table = Table::new(&[
         "ID",
@@ -150,11 +155,11 @@ fn health(health: &Value) -> String {
         "StableSince",
     ]);
     for server in health["Servers"].as_array().into_iter().flatten() {
-        let first = ["ID", "Name", "Address", "SerfStatus", "Version", "Leader", "Voter", "Healthy"];
-        let mut row: Vec<String> = first.iter().map(|key| format_value(&server[*key])).collect();
+        let leading_keys = ["ID", "Name", "Address", "SerfStatus", "Version", "Leader", "Voter", "Healthy"];
+        let mut row: Vec<String> = leading_keys.iter().map(|key| format_value(&server[*key])).collect();
         row.extend(["LastContact", "LastTerm", "LastIndex"].map(|key| format_value(&server[key])));
         row.push(format_go_time(&format_value(&server["StableSince"])));
-        table.row(row);
+        table.add_row(row);
     }
     format!(
         "Healthy: {}\nFailureTolerance: {}\nLeader: {}\nVoters:  \n\t{}\nServers: \n{}\n",
@@ -162,7 +167,7 @@ fn health(health: &Value) -> String {
         format_value(&health["FailureTolerance"]),
         format_value(&health["Leader"]),
         voters.join("\n"),
-        table.text()
+        table.render()
     )
 }
 
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn health_is_shown_as_nomad_shows_it() {
+    fn health_matches_nomad_output() {
         let response = serde_json::json!({
             "Healthy": true, "FailureTolerance": 0, "Leader": "d6af", "Voters": ["d6af"],
             "Servers": [{
@@ -202,6 +207,6 @@ mod tests {
         let expected = "Healthy: true\nFailureTolerance: 0\nLeader: d6af\nVoters:  \n\td6af\nServers: \n\
             ID    Name        Address          SerfStatus  Version  Leader  Voter  Healthy  LastContact  LastTerm  LastIndex  StableSince\n\
             d6af  dev.global  127.0.0.1:14647  alive       2.0.5    true    true   true     0s           2         350        2026-11-21 02:51:44 +0000 UTC\n";
-        assert_eq!(health(&response), expected);
+        assert_eq!(format_health(&response), expected);
     }
 }

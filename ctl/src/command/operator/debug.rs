@@ -81,7 +81,7 @@ async fn has_leader(client: &Client) -> bool {
 }
 
 /// The exit code if the captured data cannot be written, as in Nomad.
-const WRITE_FAILED: u8 = 2;
+const EXIT_WRITE_FAILED: u8 = 2;
 
 /// Runs the capture, packs it and prints its path.
 pub async fn run(mut args: Args, context: Context) -> CommandResult {
@@ -95,17 +95,17 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
         println!("There is no leader: the captured data may be outdated, as with -stale\n");
         args.stale = true;
     }
-    let targets = agents::choose(&client, &args, &agent_info).await?;
+    let targets = agents::select_targets(&client, &args, &agent_info).await?;
 
-    let progress = Progress::new(context.terminal, args.verbose);
+    let progress = Progress::new(context.is_terminal, args.verbose);
     println!("Starting debugger...\n");
-    print!("{}", banner(&args, &targets, &agent_info, &client, &namespace));
+    print!("{}", format_banner(&args, &targets, &agent_info, &client, &namespace));
     println!("\nCapturing cluster data...");
-    let stamp: String =
-        text::utc(text::now()).chars().filter(|c| *c != ':').map(|c| if c == 'T' { '-' } else { c }).collect();
-    let name = format!("nomad-debug-{stamp}");
+    let timestamp: String =
+        text::utc_time(text::now()).chars().filter(|c| *c != ':').map(|c| if c == 'T' { '-' } else { c }).collect();
+    let name = format!("nomad-debug-{timestamp}");
     let write_failure = |error: &dyn std::fmt::Display| Failure {
-        code: WRITE_FAILED,
+        code: EXIT_WRITE_FAILED,
         message: format!("Error collecting data: {error}"),
     };
     let directory = CaptureDir::create(args.output.as_deref(), &name).map_err(|error| write_failure(&error))?;
@@ -123,16 +123,16 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
     if interrupted {
         println!("Interrupted: the archive contains the data captured so far");
     }
-    let flags = flags(&args, &capture.namespace, &context);
-    let (directory, missing, files) = capture.finish(json!({
+    let flags = flags_json(&args, &capture.namespace, &context);
+    let (directory, failed_requests, files) = capture.finish(json!({
         "Version": VERSION,
         "Agent": { "Version": agent_info["config"]["Version"]["Version"], "Nomadd": agent_info["config"]["Version"]["Nomadd"], "Name": agent_info["member"]["Name"] },
-        "CreatedAt": text::utc(text::now()),
+        "CreatedAt": text::utc_time(text::now()),
         "CapturedSeconds": elapsed.as_secs_f64(),
         "Interrupted": interrupted,
         "Flags": flags,
-        "Servers": targets.servers,
-        "Clients": targets.nodes.iter().map(|node| &node.id).collect::<Vec<_>>(),
+        "Servers": targets.selected_servers,
+        "Clients": targets.selected_nodes.iter().map(|node| &node.id).collect::<Vec<_>>(),
         "NotAsked": targets.skipped,
     })).map_err(|error| write_failure(&error))?;
     let output_path = if args.output.is_some() {
@@ -140,11 +140,14 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
     } else {
         directory.pack(&name).map_err(|error| write_failure(&error))?
     };
-    if missing > 0 {
-        println!("{missing} of {} requests failed: index.json lists them with their errors", missing + files);
+    if failed_requests > 0 {
+        println!(
+            "{failed_requests} of {} requests failed: index.json lists them with their errors",
+            failed_requests + files
+        );
     }
-    let what = if args.output.is_some() { "directory" } else { "archive" };
-    println!("Created debug {what}: {}", output_path.display());
+    let output_kind = if args.output.is_some() { "directory" } else { "archive" };
+    println!("Created debug {output_kind}: {}", output_path.display());
     Ok(0)
 }
 
@@ -178,20 +181,28 @@ fn parse_options(args: &Args) -> Result<CaptureOptions, Failure> {
 }
 
 /// Formats the summary of what will be captured, as Nomad does.
-fn banner(args: &Args, targets: &Targets, agent_info: &Value, client: &Client, namespace: &str) -> String {
+fn format_banner(args: &Args, targets: &Targets, agent_info: &Value, client: &Client, namespace: &str) -> String {
     let region = if client.region.is_empty() {
         agent_info["config"]["Region"].as_str().unwrap_or_default()
     } else {
         &client.region
     };
-    let length = text::IdLength::of(args.verbose);
-    let nodes: Vec<String> = targets.nodes.iter().map(|node| length.id(&node.id)).collect();
+    let id_length = text::IdLength::from_verbose(args.verbose);
+    let nodes: Vec<String> = targets.selected_nodes.iter().map(|node| id_length.format(&node.id)).collect();
     let rows = [
         ("nomadctl Version", VERSION.to_owned()),
         ("Region", region.to_owned()),
         ("Namespace", namespace.to_owned()),
-        ("Servers", format!("({}/{}) [{}]", targets.servers.len(), targets.known_servers, targets.servers.join(" "))),
-        ("Clients", format!("({}/{}) [{}]", nodes.len(), targets.known_nodes, nodes.join(" "))),
+        (
+            "Servers",
+            format!(
+                "({}/{}) [{}]",
+                targets.selected_servers.len(),
+                targets.total_servers,
+                targets.selected_servers.join(" ")
+            ),
+        ),
+        ("Clients", format!("({}/{}) [{}]", nodes.len(), targets.total_nodes, nodes.join(" "))),
         ("Interval", args.interval.clone()),
         ("Duration", args.duration.clone()),
     ];
@@ -199,7 +210,7 @@ fn banner(args: &Args, targets: &Targets, agent_info: &Value, client: &Client, n
 }
 
 /// Returns the flags for the archive's index. The token is recorded only as present or absent.
-fn flags(args: &Args, namespace: &str, context: &Context) -> Value {
+fn flags_json(args: &Args, namespace: &str, context: &Context) -> Value {
     json!({
         "address": context.client.address.to_string(), "region": context.client.region, "namespace": namespace,
         "token": !context.client.token.is_empty(), "duration": args.duration, "interval": args.interval,
@@ -215,27 +226,27 @@ mod tests {
     use super::*;
 
     #[derive(Debug, clap::Parser)]
-    struct Words {
+    struct TestCli {
         #[command(flatten)]
         args: Args,
     }
 
-    fn check(words: &[&str]) -> Result<CaptureOptions, String> {
-        let words = std::iter::once("debug").chain(words.iter().copied());
-        parse_options(&Words::try_parse_from(words).unwrap().args).map_err(|failure| failure.message)
+    fn parse_args(args: &[&str]) -> Result<CaptureOptions, String> {
+        let args = std::iter::once("debug").chain(args.iter().copied());
+        parse_options(&TestCli::try_parse_from(args).unwrap().args).map_err(|failure| failure.message)
     }
 
     #[test]
     fn durations_levels_and_topics_are_parsed_or_rejected() {
-        let defaults = check(&[]).unwrap();
+        let defaults = parse_args(&[]).unwrap();
         assert_eq!((defaults.duration.as_secs(), defaults.interval.as_secs(), defaults.topics.len()), (120, 30, 0));
-        let custom = check(&["--event-topic", "Job:web, Node", "--log-level", "TRACE"]).unwrap();
+        let custom = parse_args(&["--event-topic", "Job:web, Node", "--log-level", "TRACE"]).unwrap();
         assert_eq!(
             (custom.topics, custom.log_level),
             (vec!["Job:web".to_owned(), "Node".to_owned()], "trace".to_owned())
         );
-        let assert_rejected = |words: &[&str], expected: &str| {
-            let text = check(words).err().unwrap();
+        let assert_rejected = |args: &[&str], expected: &str| {
+            let text = parse_args(args).err().unwrap();
             assert!(text.starts_with(expected), "{text}");
         };
         assert_rejected(&["--duration", "soon"], "Error parsing duration: \"soon\"");

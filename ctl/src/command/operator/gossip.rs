@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 
 /// The `operator gossip` command group.
 #[derive(Debug, Subcommand)]
@@ -42,19 +42,20 @@ impl Gossip {
     /// Runs the selected subcommand.
     pub async fn run(self, context: Context) -> CommandResult {
         let Self::Keyring(command) = self;
-        let (operation, action, key) = match &command {
+        let (operation, progress_message, key) = match &command {
             Keyring::Generate => return generate(),
             Keyring::List => return list(&context).await,
             Keyring::Install(key) => ("install", "Installing new gossip encryption key...", key),
             Keyring::Use(key) => ("use", "Changing primary gossip encryption key...", key),
             Keyring::Remove(key) => ("remove", "Removing gossip encryption key...", key),
         };
-        let key = arguments::one(&key.key, "<key>", &format!("operator gossip keyring {operation}"))?;
-        println!("{action}");
+        let key = arguments::exactly_one(&key.key, "<key>", &format!("operator gossip keyring {operation}"))?;
+        println!("{progress_message}");
         let request = Request::put(format!("/v1/agent/keyring/{operation}")).json(&json!({ "Key": key }));
-        let response =
-            context.client.bytes(request.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?);
-        response.await.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?;
+        let response = context
+            .client
+            .bytes(request.map_err(|error| Failure::new(format!("error: {}", format_error_chain(&error))))?);
+        response.await.map_err(|error| Failure::new(format!("error: {}", format_error_chain(&error))))?;
         Ok(0)
     }
 }
@@ -71,7 +72,7 @@ pub fn generate() -> CommandResult {
 async fn list(context: &Context) -> CommandResult {
     println!("Gathering installed encryption keys...");
     let response = context.client.call::<Value>(Request::get("/v1/agent/keyring/list")).await;
-    let value = response.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?.value;
+    let value = response.map_err(|error| Failure::new(format!("error: {}", format_error_chain(&error))))?.value;
     println!("Key");
     for key in value["Keys"].as_object().into_iter().flat_map(serde_json::Map::keys) {
         println!("{key}");

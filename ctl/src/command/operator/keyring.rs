@@ -85,8 +85,8 @@ pub struct Rotate {
     verbose: bool,
 }
 
-fn failed(error: ApiError) -> Failure {
-    Failure::new(format!("error: {}", crate::failure::chain(&error)))
+fn to_failure(error: ApiError) -> Failure {
+    Failure::new(format!("error: {}", crate::failure::format_error_chain(&error)))
 }
 
 impl Root {
@@ -104,11 +104,11 @@ impl Root {
 }
 
 async fn export(args: KeyFile, context: &Context) -> CommandResult {
-    let file = arguments::one(&args.file, "<file>", "operator root keyring export")?;
-    if file == "-" && context.terminal {
+    let file = arguments::exactly_one(&args.file, "<file>", "operator root keyring export")?;
+    if file == "-" && context.is_terminal {
         return Err(Failure::new("Root keys are not printed on a terminal; name a file, or pipe them into a program"));
     }
-    let keys = context.client.export_root_keys().await.map_err(failed)?;
+    let keys = context.client.export_root_keys().await.map_err(to_failure)?;
     let text = format!("{:#}\n", serde_json::json!(keys));
     if file == "-" {
         print!("{text}");
@@ -123,7 +123,8 @@ async fn export(args: KeyFile, context: &Context) -> CommandResult {
 }
 
 async fn import(args: KeyFile, context: &Context) -> CommandResult {
-    let (name, text) = specfile::read_spec(arguments::one(&args.file, "<file>", "operator root keyring import")?)?;
+    let (name, text) =
+        specfile::read_spec(arguments::exactly_one(&args.file, "<file>", "operator root keyring import")?)?;
     let parse_failure = |location: String| {
         Failure::new(format!("Error parsing {location}: the output of 'operator root keyring export' is expected"))
     };
@@ -133,34 +134,34 @@ async fn import(args: KeyFile, context: &Context) -> CommandResult {
     if keys.is_empty() || keys.iter().any(|key| *key.key == Default::default()) {
         return Err(parse_failure(name));
     }
-    context.client.import_root_keys(&keys).await.map_err(failed)?;
+    context.client.import_root_keys(&keys).await.map_err(to_failure)?;
     println!("Imported {} root key(s)", keys.len());
     Ok(0)
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
     let request = Request::get("/v1/operator/keyring/keys");
-    let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
+    let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);
     }
     let keys: Option<Vec<RootKeyMeta>> =
-        serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&keys.unwrap_or_default(), IdLength::of(args.verbose)));
+        serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", format_table(&keys.unwrap_or_default(), IdLength::from_verbose(args.verbose)));
     Ok(0)
 }
 
 async fn remove(args: Remove, context: &Context) -> CommandResult {
-    let key = arguments::one(&args.key, "<key ID>", "operator root keyring remove")?;
-    let request = Request::delete(format!("/v1/operator/keyring/key/{}", nomadd_api::segment(key)));
-    context.client.call::<Value>(request.query("force", args.force)).await.map_err(failed)?;
+    let key = arguments::exactly_one(&args.key, "<key ID>", "operator root keyring remove")?;
+    let request = Request::delete(format!("/v1/operator/keyring/key/{}", nomadd_api::encode_path_segment(key)));
+    context.client.call::<Value>(request.query("force", args.force)).await.map_err(to_failure)?;
     println!("Removed encryption key {key}");
     Ok(0)
 }
 
 async fn rotate(args: Rotate, context: &Context) -> CommandResult {
-    let publish = match (args.now, &args.prepublish) {
+    let publish_time = match (args.now, &args.prepublish) {
         (true, None) => String::new(),
         (false, Some(text)) => {
             let delay = Duration::parse(text).map_err(|_| {
@@ -178,18 +179,25 @@ async fn rotate(args: Rotate, context: &Context) -> CommandResult {
         }
     };
     let request = Request::put("/v1/operator/keyring/rotate").query("full", if args.full { "true" } else { "" });
-    let response = context.client.call::<Value>(request.query("publish_time", publish)).await.map_err(failed)?;
+    let response =
+        context.client.call::<Value>(request.query("publish_time", publish_time)).await.map_err(to_failure)?;
     let key: RootKeyMeta =
-        serde_json::from_value(response.value["Key"].clone()).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&[key], IdLength::of(args.verbose)));
+        serde_json::from_value(response.value["Key"].clone()).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", format_table(&[key], IdLength::from_verbose(args.verbose)));
     Ok(0)
 }
 
-fn table(keys: &[RootKeyMeta], length: IdLength) -> String {
+fn format_table(keys: &[RootKeyMeta], id_length: IdLength) -> String {
     let mut table = Table::new(&["Key", "State", "Create Time", "Publish Time"]);
     for key in keys {
-        let publish = if key.publish_time == 0 { "<none>".to_owned() } else { text::local(Time(key.publish_time)) };
-        table.row([length.id(key.key_id), key.state.clone(), text::local(Time(key.create_time)), publish]);
+        let publish_time =
+            if key.publish_time == 0 { "<none>".to_owned() } else { text::local_time(Time(key.publish_time)) };
+        table.add_row([
+            id_length.format(key.key_id),
+            key.state.clone(),
+            text::local_time(Time(key.create_time)),
+            publish_time,
+        ]);
     }
-    table.text()
+    table.render()
 }

@@ -19,26 +19,26 @@ pub struct Args {
     prometheus: bool,
     /// Output format; "prometheus" is the same as -prometheus
     #[arg(long = "format", value_name = "FORMAT", default_value = "", hide_default_value = true)]
-    form: String,
+    metrics_format: String,
     #[command(flatten)]
     output: Output,
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("querying metrics", &error);
-    if args.output.is_raw() {
-        let value = context.client.call::<Value>(Request::get("/v1/metrics")).await.map_err(failed)?.value;
+    let to_failure = |error: ApiError| Failure::request("querying metrics", &error);
+    if args.output.is_machine_readable() {
+        let value = context.client.call::<Value>(Request::get("/v1/metrics")).await.map_err(to_failure)?.value;
         print!("{}", args.output.render(&value)?.unwrap_or_default());
         return Ok(0);
     }
     let request = Request::get("/v1/metrics")
-        .query("format", if args.prometheus { "prometheus" } else { &args.form })
+        .query("format", if args.prometheus { "prometheus" } else { &args.metrics_format })
         .query("pretty", if args.pretty { "true" } else { "" });
-    let response = context.client.bytes(request).await.map_err(failed)?.value;
-    stream::put(Destination::Stdout, &response)?;
+    let response = context.client.bytes(request).await.map_err(to_failure)?.value;
+    stream::write_output(Destination::Stdout, &response)?;
     if !response.ends_with(b"\n") {
-        stream::put(Destination::Stdout, b"\n")?;
+        stream::write_output(Destination::Stdout, b"\n")?;
     }
     Ok(0)
 }

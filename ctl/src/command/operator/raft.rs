@@ -5,7 +5,7 @@ use nomadd_api::{ApiError, Request};
 use nomadd_model::{RaftConfiguration, RaftServer};
 
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::output::Output;
 use crate::table::Table;
 
@@ -53,31 +53,31 @@ impl Raft {
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| {
-        let next = if crate::failure::is_no_leader(&error) { "\nUse -stale to let any server respond" } else { "" };
-        Failure::new(format!("Failed to retrieve raft configuration: {}{next}", chain(&error)))
+    let to_failure = |error: ApiError| {
+        let advice = if crate::failure::is_no_leader(&error) { "\nUse -stale to let any server respond" } else { "" };
+        Failure::new(format!("Failed to retrieve raft configuration: {}{advice}", format_error_chain(&error)))
     };
     let request = Request::get("/v1/operator/raft/configuration").query("stale", if args.stale { "true" } else { "" });
-    let value = context.client.call::<serde_json::Value>(request).await.map_err(failed)?.value;
+    let value = context.client.call::<serde_json::Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);
     }
     let configuration: RaftConfiguration =
-        serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&configuration.servers));
+        serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", format_table(&configuration.servers));
     Ok(0)
 }
 
-fn table(servers: &[RaftServer]) -> String {
+fn format_table(servers: &[RaftServer]) -> String {
     let mut table = Table::new(&["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]);
     for server in servers {
         let state = if server.leader { "leader" } else { "follower" };
         let protocol = if server.raft_protocol.is_empty() { "unknown" } else { &server.raft_protocol };
         let voter = server.voter.to_string();
-        table.row([&server.node, &server.id, &server.address, state, &voter, protocol]);
+        table.add_row([&server.node, &server.id, &server.address, state, &voter, protocol]);
     }
-    table.text()
+    table.render()
 }
 
 /// Returns the name and value of the query parameter that selects the peer.
@@ -93,8 +93,8 @@ fn peer_parameter<'a>(args: &'a Peer, command: &str) -> Result<(&'static str, &'
 async fn remove(args: Peer, context: &Context) -> CommandResult {
     let (name, value) = peer_parameter(&args, "operator raft remove-peer")?;
     let request = Request::delete("/v1/operator/raft/peer").query(name, value);
-    let removed = context.client.bytes(request).await;
-    removed.map_err(|error| Failure::request("removing raft peer", &error))?;
+    let result = context.client.bytes(request).await;
+    result.map_err(|error| Failure::request("removing raft peer", &error))?;
     println!("Removed peer with {name} {value:?}");
     Ok(0)
 }

@@ -8,27 +8,27 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::table::Block;
+use crate::table::KeyValueBlock;
 
 /// The `operator scheduler` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Scheduler {
     /// Show the configuration
-    GetConfig(Get),
+    GetConfig(GetArgs),
     /// Update the configuration; omitted settings keep their values
-    SetConfig(Set),
+    SetConfig(SetArgs),
 }
 
 /// Arguments of `operator scheduler get-config`.
 #[derive(Debug, clap::Args)]
-pub struct Get {
+pub struct GetArgs {
     #[command(flatten)]
     output: Output,
 }
 
 /// Arguments of `operator scheduler set-config`.
 #[derive(Debug, clap::Args)]
-pub struct Set {
+pub struct SetArgs {
     /// Update only if the configuration's modify index matches
     #[arg(long, value_name = "INDEX")]
     check_index: Option<u64>,
@@ -67,17 +67,17 @@ impl Scheduler {
     /// Runs the selected subcommand.
     pub async fn run(self, context: Context) -> CommandResult {
         match self {
-            Self::GetConfig(args) => get(args, &context).await,
-            Self::SetConfig(args) => set(args, &context).await,
+            Self::GetConfig(args) => get_config(args, &context).await,
+            Self::SetConfig(args) => set_config(args, &context).await,
         }
     }
 }
 
-async fn get(args: Get, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("querying scheduler configuration", &error);
+async fn get_config(args: GetArgs, context: &Context) -> CommandResult {
+    let to_failure = |error: ApiError| Failure::request("querying scheduler configuration", &error);
     let start = std::time::Instant::now();
     let nomadd_api::ApiResponse { mut value, meta } =
-        context.client.call::<Value>(Request::get(PATH)).await.map_err(failed)?;
+        context.client.call::<Value>(Request::get(PATH)).await.map_err(to_failure)?;
     // Nomad prints the query metadata under the names of its Go client. `Index` stays for scripts that read it.
     if let Some(fields) = value.as_object_mut() {
         fields.insert("LastIndex".to_owned(), meta.index.into());
@@ -88,14 +88,14 @@ async fn get(args: Get, context: &Context) -> CommandResult {
         return Ok(0);
     }
     let found: SchedulerConfigurationResponse =
-        serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", text(&found.scheduler_config.unwrap_or_default()));
+        serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
+    println!("{}", format_config(&found.scheduler_config.unwrap_or_default()));
     Ok(0)
 }
 
-fn text(config: &SchedulerConfiguration) -> String {
+fn format_config(config: &SchedulerConfiguration) -> String {
     let preemption = &config.preemption_config;
-    Block::new()
+    KeyValueBlock::new()
         .with("Scheduler Algorithm", &config.scheduler_algorithm)
         .with("Memory Oversubscription", config.memory_oversubscription_enabled)
         .with("Reject Job Registration", config.reject_job_registration)
@@ -106,22 +106,22 @@ fn text(config: &SchedulerConfiguration) -> String {
         .with("Preemption SysBatch Scheduler", preemption.sys_batch_scheduler_enabled)
         .with("Node Limit For Feasibility Checks", config.node_limit_for_feasibility_checks)
         .with("Modify Index", config.modify_index)
-        .text()
+        .render()
 }
 
-async fn set(args: Set, context: &Context) -> CommandResult {
-    if let Some(other) = args.scheduler_algorithm.as_deref().filter(|name| !matches!(*name, "binpack" | "spread")) {
-        return Err(Failure::new(format!("Invalid scheduler algorithm {other:?}: binpack or spread is expected")));
+async fn set_config(args: SetArgs, context: &Context) -> CommandResult {
+    if let Some(algorithm) = args.scheduler_algorithm.as_deref().filter(|name| !matches!(*name, "binpack" | "spread")) {
+        return Err(Failure::new(format!("Invalid scheduler algorithm {algorithm:?}: binpack or spread is expected")));
     }
-    let failed = |error: ApiError| Failure::request("querying scheduler configuration", &error);
-    let found = context.client.call::<SchedulerConfigurationResponse>(Request::get(PATH)).await.map_err(failed)?;
+    let to_failure = |error: ApiError| Failure::request("querying scheduler configuration", &error);
+    let found = context.client.call::<SchedulerConfigurationResponse>(Request::get(PATH)).await.map_err(to_failure)?;
     let mut config = found.value.scheduler_config.unwrap_or_default();
     let index = args.check_index.unwrap_or(config.modify_index);
-    change(&mut config, &args);
-    let failed = |error: ApiError| Failure::request("setting scheduler configuration", &error);
+    apply_flags(&mut config, &args);
+    let to_failure = |error: ApiError| Failure::request("setting scheduler configuration", &error);
     // Check-and-set prevents concurrent updates from overwriting each other.
-    let request = Request::put(PATH).query("cas", index).json(&config).map_err(failed)?;
-    let response = context.client.call::<SchedulerSetConfigurationResponse>(request).await.map_err(failed)?.value;
+    let request = Request::put(PATH).query("cas", index).json(&config).map_err(to_failure)?;
+    let response = context.client.call::<SchedulerSetConfigurationResponse>(request).await.map_err(to_failure)?.value;
     if !response.updated {
         return Err(Failure::new("Scheduler configuration could not be atomically updated, please try again"));
     }
@@ -129,21 +129,21 @@ async fn set(args: Set, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-fn change(config: &mut SchedulerConfiguration, args: &Set) {
-    fn put<T: Clone>(to: &mut T, from: &Option<T>) {
+fn apply_flags(config: &mut SchedulerConfiguration, args: &SetArgs) {
+    fn set_if_some<T: Clone>(to: &mut T, from: &Option<T>) {
         if let Some(value) = from {
             *to = value.clone();
         }
     }
-    put(&mut config.scheduler_algorithm, &args.scheduler_algorithm);
-    put(&mut config.memory_oversubscription_enabled, &args.memory_oversubscription);
-    put(&mut config.reject_job_registration, &args.reject_job_registration);
-    put(&mut config.pause_eval_broker, &args.pause_eval_broker);
-    put(&mut config.preemption_config.batch_scheduler_enabled, &args.preempt_batch_scheduler);
-    put(&mut config.preemption_config.service_scheduler_enabled, &args.preempt_service_scheduler);
-    put(&mut config.preemption_config.sys_batch_scheduler_enabled, &args.preempt_sysbatch_scheduler);
-    put(&mut config.preemption_config.system_scheduler_enabled, &args.preempt_system_scheduler);
-    put(&mut config.node_limit_for_feasibility_checks, &args.node_limit_for_feasibility_checks);
+    set_if_some(&mut config.scheduler_algorithm, &args.scheduler_algorithm);
+    set_if_some(&mut config.memory_oversubscription_enabled, &args.memory_oversubscription);
+    set_if_some(&mut config.reject_job_registration, &args.reject_job_registration);
+    set_if_some(&mut config.pause_eval_broker, &args.pause_eval_broker);
+    set_if_some(&mut config.preemption_config.batch_scheduler_enabled, &args.preempt_batch_scheduler);
+    set_if_some(&mut config.preemption_config.service_scheduler_enabled, &args.preempt_service_scheduler);
+    set_if_some(&mut config.preemption_config.sys_batch_scheduler_enabled, &args.preempt_sysbatch_scheduler);
+    set_if_some(&mut config.preemption_config.system_scheduler_enabled, &args.preempt_system_scheduler);
+    set_if_some(&mut config.node_limit_for_feasibility_checks, &args.node_limit_for_feasibility_checks);
 }
 
 #[cfg(test)]
@@ -169,6 +169,6 @@ Preemption Batch Scheduler        = false
 Preemption SysBatch Scheduler     = false
 Node Limit For Feasibility Checks = 0
 Modify Index                      = 5";
-        assert_eq!(text(&config), expected);
+        assert_eq!(format_config(&config), expected);
     }
 }

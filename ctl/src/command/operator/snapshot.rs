@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::command::{agent, arguments};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::input;
 use crate::text;
 
@@ -20,7 +20,7 @@ use crate::text;
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
     /// Show the contents of a snapshot file
-    Inspect(File),
+    Inspect(InspectArgs),
     /// Replace the cluster's state with a snapshot
     Restore(Restore),
     /// Save a snapshot of the cluster's state
@@ -29,7 +29,7 @@ pub enum Snapshot {
 
 /// Arguments of `operator snapshot inspect`.
 #[derive(Debug, clap::Args)]
-pub struct File {
+pub struct InspectArgs {
     /// Snapshot file
     file: Vec<String>,
 }
@@ -68,26 +68,26 @@ impl Snapshot {
 }
 
 async fn save(args: Save, context: &Context) -> CommandResult {
-    let file_argument = arguments::optional(&args.file, "<file>", "operator snapshot save")?;
+    let file_argument = arguments::at_most_one(&args.file, "<file>", "operator snapshot save")?;
     let file = file_argument.map(PathBuf::from).unwrap_or_else(|| {
-        let stamp: String = text::utc(text::now()).chars().filter(|c| *c != ':').collect();
-        PathBuf::from(format!("nomad-state-{stamp}.snap"))
+        let timestamp: String = text::utc_time(text::now()).chars().filter(|c| *c != ':').collect();
+        PathBuf::from(format!("nomad-state-{timestamp}.snap"))
     });
     // Never overwrite a file, and use the final name only for a complete snapshot.
     if file.exists() {
         return Err(Failure::new(format!("Destination file already exists: {}", file.display())));
     }
-    let mut partial = file.clone().into_os_string();
-    partial.push(".part");
-    let partial = PathBuf::from(partial);
+    let mut partial_path = file.clone().into_os_string();
+    partial_path.push(".part");
+    let partial_path = PathBuf::from(partial_path);
     let request = Request::get(PATH).query("stale", if args.stale { "true" } else { "" });
-    let written = fetch(context, request, &partial).await;
-    let renamed = match written {
-        Ok(()) => tokio::fs::rename(&partial, &file).await.map_err(|error| write_failure(&file, &error)),
+    let download_result = download(context, request, &partial_path).await;
+    let rename_result = match download_result {
+        Ok(()) => tokio::fs::rename(&partial_path, &file).await.map_err(|error| write_failure(&file, &error)),
         Err(failure) => Err(failure),
     };
-    if let Err(failure) = renamed {
-        let _best_effort = tokio::fs::remove_file(&partial).await;
+    if let Err(failure) = rename_result {
+        let _best_effort = tokio::fs::remove_file(&partial_path).await;
         return Err(failure);
     }
     println!("State file written to {}", file.display());
@@ -98,9 +98,9 @@ fn write_failure(file: &Path, error: &std::io::Error) -> Failure {
     Failure::new(format!("Error writing {}: {error}", file.display()))
 }
 
-async fn fetch(context: &Context, request: Request, file: &Path) -> Result<(), Failure> {
-    let failed = |text: String| Failure::new(format!("Failed to get snapshot file: {text}"));
-    let response = context.client.send(request).await.map_err(|error| failed(chain(&error)))?;
+async fn download(context: &Context, request: Request, file: &Path) -> Result<(), Failure> {
+    let to_failure = |text: String| Failure::new(format!("Failed to get snapshot file: {text}"));
+    let response = context.client.send(request).await.map_err(|error| to_failure(format_error_chain(&error)))?;
     let expected =
         response.headers().get("Digest").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let mut body = response.into_body();
@@ -110,26 +110,26 @@ async fn fetch(context: &Context, request: Request, file: &Path) -> Result<(), F
     let mut out = options.open(file).await.map_err(|error| write_failure(file, &error))?;
     let mut hasher = Sha256::new();
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(|error| failed(chain(&error)))?.into_data() else { continue };
+        let Ok(data) = frame.map_err(|error| to_failure(format_error_chain(&error)))?.into_data() else { continue };
         hasher.update(&data);
         out.write_all(&data).await.map_err(|error| write_failure(file, &error))?;
     }
     // Detect a truncated download now, and not when the backup is needed.
     let actual = format!("sha-256={}", base64::engine::general_purpose::STANDARD.encode(hasher.finalize()));
     if !expected.is_empty() && expected != actual {
-        return Err(failed(format!("the download is corrupt: its checksum is {actual}, not {expected}")));
+        return Err(to_failure(format!("the download is corrupt: its checksum is {actual}, not {expected}")));
     }
     out.sync_all().await.map_err(|error| write_failure(file, &error))
 }
 
 async fn restore(args: Restore, context: &Context) -> CommandResult {
-    let file = arguments::one(&args.file, "<file>", "operator snapshot restore")?;
-    let bytes = input::file(file, input::MAX_UPLOAD_BYTES);
+    let file = arguments::exactly_one(&args.file, "<file>", "operator snapshot restore")?;
+    let bytes = input::read_file(file, input::MAX_UPLOAD_BYTES);
     let bytes = bytes.map_err(|error| Failure::new(format!("Error opening snapshot file {file}: {error}")))?;
     let request = Request::put(PATH).query("force", if args.force { "true" } else { "" });
     let response = context.client.call::<Value>(request.bytes(bytes)).await;
-    let response =
-        response.map_err(|error| Failure::new(format!("Failed to get restore snapshot: {}", chain(&error))))?;
+    let response = response
+        .map_err(|error| Failure::new(format!("Failed to get restore snapshot: {}", format_error_chain(&error))))?;
     for warning in response.value["Warnings"].as_array().into_iter().flatten() {
         eprintln!("Warning: {}", text::printable_lines(warning.as_str().unwrap_or_default()));
     }
@@ -138,9 +138,9 @@ async fn restore(args: Restore, context: &Context) -> CommandResult {
 }
 
 /// Executes `nomadd snapshot inspect FILE`, because only nomadd knows the file format.
-fn inspect(args: &File) -> CommandResult {
-    let file = arguments::one(&args.file, "<file>", "operator snapshot inspect")?;
-    let _not_started = agent::exec("snapshot", &["inspect".to_owned(), file.to_owned()]);
+fn inspect(args: &InspectArgs) -> CommandResult {
+    let file = arguments::exactly_one(&args.file, "<file>", "operator snapshot inspect")?;
+    let _exit_code = agent::exec("snapshot", &["inspect".to_owned(), file.to_owned()]);
     // `exec` has already printed the error.
     Err(Failure::new(""))
 }

@@ -19,12 +19,12 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let name = arguments::one(&args.server, "<node>", "server force-leave")?;
+    let name = arguments::exactly_one(&args.server, "<node>", "server force-leave")?;
     // List the members first, because pruning removes the server from the list.
     let members = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await;
     let is_unknown = members.is_ok_and(|response| {
-        let full = format!("{name}.{}", response.value.server_region);
-        !response.value.members.iter().any(|member| member.name == *name || member.name == full)
+        let full_name = format!("{name}.{}", response.value.server_region);
+        !response.value.members.iter().any(|member| member.name == *name || member.name == full_name)
     });
     let request =
         Request::put("/v1/agent/force-leave").query("node", name).query("prune", if args.prune { "true" } else { "" });

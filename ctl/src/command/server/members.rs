@@ -6,7 +6,7 @@ use nomadd_api::{ApiError, Request};
 use nomadd_model::{AgentMember, ServerMembers};
 
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::hint;
 use crate::output::Output;
 use crate::table::Table;
@@ -26,16 +26,16 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("querying servers", &error);
-    let response = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await.map_err(failed)?;
+    let to_failure = |error: ApiError| Failure::request("querying servers", &error);
+    let response = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await.map_err(to_failure)?;
     let mut members = response.value.members;
     members.sort_by(|a, b| (tag(a, "region"), &a.name).cmp(&(tag(b, "region"), &b.name)));
-    let (leaders, leader_errors) = leaders(&members, &context).await;
-    if args.output.is_raw() {
+    let (leaders, leader_errors) = fetch_leaders(&members, &context).await;
+    if args.output.is_machine_readable() {
         // Leadership is not a gossip tag, but scripts expect it among the tags.
         for member in &mut members {
-            let leads = leads(member, &leaders).to_string();
-            member.tags.insert("Leader".to_owned(), leads);
+            let leader_tag = is_leader(member, &leaders).to_string();
+            member.tags.insert("Leader".to_owned(), leader_tag);
         }
         let value = serde_json::to_value(&members)
             .map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         println!("Agent doesn't know about server members");
         return Ok(0);
     }
-    println!("{}", table(&members, &leaders, args.verbose || args.detailed));
+    println!("{}", format_table(&members, &leaders, args.verbose || args.detailed));
     if let Some(hint) = region_hint(&members).filter(|_| leaders.values().all(String::is_empty)) {
         eprintln!("{hint}");
     }
@@ -55,7 +55,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         let list: String = leader_errors.iter().map(|text| format!("\n\t* {text}")).collect();
         return Err(Failure::new(format!("Error determining leaders: {} {noun} occurred:{list}", leader_errors.len())));
     }
-    hint::web_ui(&context, "and manage Nomad servers", "/servers").await;
+    hint::print_web_ui_link(&context, "and manage Nomad servers", "/servers").await;
     Ok(0)
 }
 
@@ -82,35 +82,35 @@ fn tag<'a>(member: &'a AgentMember, name: &str) -> &'a str {
 
 /// Returns the leader's RPC address per region, and an error for each region without one. Regions whose servers have
 /// all left are skipped.
-async fn leaders(members: &[AgentMember], context: &Context) -> (BTreeMap<String, String>, Vec<String>) {
-    let present = members.iter().filter(|member| member.status != "left");
-    let regions: BTreeSet<&str> = present.map(|member| tag(member, "region")).collect();
-    let (mut known, mut errors) = (BTreeMap::new(), Vec::new());
+async fn fetch_leaders(members: &[AgentMember], context: &Context) -> (BTreeMap<String, String>, Vec<String>) {
+    let not_left = members.iter().filter(|member| member.status != "left");
+    let regions: BTreeSet<&str> = not_left.map(|member| tag(member, "region")).collect();
+    let (mut addresses, mut errors) = (BTreeMap::new(), Vec::new());
     for region in regions {
         let request = Request::get("/v1/status/leader").query("region", region);
         match context.client.call::<String>(request).await {
-            Ok(response) => _ = known.insert(region.to_owned(), response.value),
-            Err(error) => errors.push(format!("Region {region:?}: {}", chain(&error))),
+            Ok(response) => _ = addresses.insert(region.to_owned(), response.value),
+            Err(error) => errors.push(format!("Region {region:?}: {}", format_error_chain(&error))),
         }
     }
-    (known, errors)
+    (addresses, errors)
 }
 
 /// Whether this is the leader of its region.
-fn leads(member: &AgentMember, leaders: &BTreeMap<String, String>) -> bool {
+fn is_leader(member: &AgentMember, leaders: &BTreeMap<String, String>) -> bool {
     let address = match tag(member, "rpc_addr") {
         "" => member.addr.as_str(),
         address => address,
     };
-    let rpc = match address.contains(':') {
+    let rpc_address = match address.contains(':') {
         true => format!("[{address}]:{}", tag(member, "port")),
         false => format!("{address}:{}", tag(member, "port")),
     };
-    leaders.get(tag(member, "region")).is_some_and(|leader| *leader == rpc)
+    leaders.get(tag(member, "region")).is_some_and(|leader| *leader == rpc_address)
 }
 
 /// Formats members as a table, in the given order.
-fn table(members: &[AgentMember], leaders: &BTreeMap<String, String>, detailed: bool) -> String {
+fn format_table(members: &[AgentMember], leaders: &BTreeMap<String, String>, detailed: bool) -> String {
     let mut header = vec!["Name", "Address", "Port", "Status", "Leader"];
     header.extend(detailed.then_some("Protocol"));
     header.extend(["Raft Version", "Build", "Datacenter", "Region"]);
@@ -118,16 +118,16 @@ fn table(members: &[AgentMember], leaders: &BTreeMap<String, String>, detailed: 
     let mut table = Table::new(&header);
     for member in members {
         let mut row = vec![member.name.clone(), member.addr.clone(), member.port.to_string(), member.status.clone()];
-        row.push(leads(member, leaders).to_string());
+        row.push(is_leader(member, leaders).to_string());
         row.extend(detailed.then(|| member.protocol_cur.to_string()));
         row.extend(["raft_vsn", "build", "dc", "region"].map(|name| tag(member, name).to_owned()));
         row.extend(
             detailed
                 .then(|| member.tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")),
         );
-        table.row(row);
+        table.add_row(row);
     }
-    table.text()
+    table.render()
 }
 
 #[cfg(test)]
@@ -150,11 +150,11 @@ mod tests {
         let leaders = BTreeMap::from([("global".to_owned(), "127.0.0.1:14647".to_owned())]);
         let expected = "Name             Address    Port   Status  Leader  Raft Version  Build  Datacenter  Region\n\
                         dev-node.global  127.0.0.1  14648  alive   true    3             2.0.5  dc1         global";
-        assert_eq!(table(&[member], &leaders, false), expected);
+        assert_eq!(format_table(&[member], &leaders, false), expected);
     }
 
     #[test]
-    fn servers_in_different_regions_are_named_as_the_cause_of_a_missing_leader() {
+    fn missing_leader_is_attributed_to_servers_in_different_regions() {
         let server = |region: &str| -> AgentMember {
             serde_json::from_value(serde_json::json!({"Status": "alive", "Tags": {"region": region, "expect": "3"}}))
                 .unwrap()

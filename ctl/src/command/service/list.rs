@@ -26,8 +26,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("listing service registrations", &error);
-    let namespaces = context.client.services(args.provider).await.map_err(failed)?;
+    let to_failure = |error: ApiError| Failure::request("listing service registrations", &error);
+    let namespaces = context.client.services(args.provider).await.map_err(to_failure)?;
     if args.output.print(&namespaces)? {
         return Ok(0);
     }
@@ -39,14 +39,14 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
         let client = find::with_namespace(context, namespace).client;
         client.service(name, args.provider, &ListOptions::default()).await.map(|response| response.value)
     });
-    let services: Vec<_> = queries.buffered(CONCURRENCY).try_collect().await.map_err(failed)?;
-    let table = table(&services, context.namespace() == "*");
-    println!("{}", if table.is_empty() { "No service registrations found".to_owned() } else { table.text() });
+    let services: Vec<_> = queries.buffered(CONCURRENCY).try_collect().await.map_err(to_failure)?;
+    let table = format_table(&services, context.namespace() == "*");
+    println!("{}", if table.is_empty() { "No service registrations found".to_owned() } else { table.render() });
     Ok(0)
 }
 
 /// Builds a table with one row for each service and provider.
-fn table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
+fn format_table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
     let mut header = vec!["Service Name"];
     header.extend(with_namespace.then_some("Namespace"));
     header.extend(["Tags", "Provider", "Healthy"]);
@@ -62,7 +62,7 @@ fn table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
             row.extend(with_namespace.then(|| first.namespace.to_string()));
             row.push(format!("[{}]", Vec::from_iter(tags).join(",")));
             row.extend([provider.to_string(), format!("{healthy}/{}", instances.len())]);
-            table.row(row);
+            table.add_row(row);
         }
     }
     table
@@ -87,7 +87,7 @@ mod tests {
             instance(Provider::Nomad, CheckState::Passing, "a\nb"),
         ];
         assert_eq!(
-            table(&[web], false).text(),
+            format_table(&[web], false).render(),
             "Service Name  Tags       Provider  Healthy\n\
              web           [blue,v1]  consul    1/2\n\
              web           [a\\nb]     nomad     1/1"

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use nomadd_api::ApiError;
 use nomadd_model::{Bytes, Redacted};
-use nomadd_template::{Engine, Inputs, MAX_TEMPLATE_BYTES, Rendered, Request};
+use nomadd_template::{Engine, Inputs, MAX_TEMPLATE_BYTES, RenderResult, Request};
 
-use super::source::Source;
+use super::source::ApiDataSource;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::input;
@@ -42,15 +42,15 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let Args { watch, engine, left_delimiter, right_delimiter, error_on_missing_key, file } = args;
-    let failed = |reason: &dyn std::fmt::Display| Failure::new(format!("Error rendering {file}: {reason}"));
-    let content = input::bytes(&file, MAX_TEMPLATE_BYTES).map_err(|error| failed(&error))?;
+    let to_failure = |reason: &dyn std::fmt::Display| Failure::new(format!("Error rendering {file}: {reason}"));
+    let content = input::read_bytes(&file, MAX_TEMPLATE_BYTES).map_err(|error| to_failure(&error))?;
     // The text keeps its line endings, as it does in a task.
-    let text = nomadd_text::decode_verbatim(&content).map_err(|error| failed(&error))?;
-    let engine = Engine::select(&engine.unwrap_or_default(), &file).map_err(|error| failed(&error))?;
+    let text = nomadd_text::decode_verbatim(&content).map_err(|error| to_failure(&error))?;
+    let engine = Engine::select(&engine.unwrap_or_default(), &file).map_err(|error| to_failure(&error))?;
     let (left_delim, right_delim) = (left_delimiter.unwrap_or_default(), right_delimiter.unwrap_or_default());
-    nomadd_template::check(&text, engine, &left_delim, &right_delim).map_err(|error| failed(&error))?;
+    nomadd_template::check(&text, engine, &left_delim, &right_delim).map_err(|error| to_failure(&error))?;
 
-    let mut source = Source::new(&context.client);
+    let mut source = ApiDataSource::new(&context.client);
     let env = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let request = Request {
         text,
@@ -81,7 +81,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             Ok(None) => Err(format!("Missing: {}", Vec::from_iter(rendered.missing).join(", "))),
             Err(error) => Err(error.to_string()),
         };
-        let follows = watch && source.has_queries();
+        let keeps_watching = watch && source.has_queries();
         match &result {
             _ if last_printed.as_ref() == Some(&result) => {}
             Ok(output) => {
@@ -91,10 +91,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                     .and_then(|()| stdout.flush())
                     .map_err(|error| Failure::from_write_error(&error))?;
             }
-            Err(reason) if follows => eprintln!("{}", failed(reason)),
-            Err(reason) => return Err(failed(reason)),
+            Err(reason) if keeps_watching => eprintln!("{}", to_failure(reason)),
+            Err(reason) => return Err(to_failure(reason)),
         }
-        if !follows {
+        if !keeps_watching {
             return Ok(0);
         }
         last_printed = Some(result);
@@ -106,31 +106,31 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Renders repeatedly until all data that the template uses has been fetched.
-async fn render(request: &Request, source: &mut Source<'_>) -> Result<Rendered, ApiError> {
+async fn render(request: &Request, source: &mut ApiDataSource<'_>) -> Result<RenderResult, ApiError> {
     source.reset();
     let mut inputs = Inputs::default();
     let mut passes = 0;
     loop {
         let rendered = nomadd_template::render(request.clone(), inputs.clone(), None);
-        let known = inputs.data.len() + inputs.files.len();
+        let previous_input_count = inputs.data.len() + inputs.files.len();
         passes += 1;
         if passes == MAX_PASSES || !matches!(rendered.output, Ok(None)) {
             return Ok(rendered);
         }
-        for key in &rendered.used {
+        for key in &rendered.data_keys {
             if !inputs.data.contains_key(key) {
                 inputs.data.insert(key.clone(), source.fetch(key).await?.into());
             }
         }
         for path in &rendered.files {
             let content = || {
-                input::file(path, MAX_TEMPLATE_BYTES)
+                input::read_file(path, MAX_TEMPLATE_BYTES)
                     .map(Bytes)
                     .map_err(|error| format!("cannot read {path:?}: {error}"))
             };
             inputs.files.entry(path.clone()).or_insert_with(content);
         }
-        if inputs.data.len() + inputs.files.len() == known {
+        if inputs.data.len() + inputs.files.len() == previous_input_count {
             return Ok(rendered);
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::select_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
-use nomadd_api::{ApiError, Client, Request, segment};
+use nomadd_api::{ApiError, Client, Request, encode_path_segment};
 use nomadd_model::{
     CatalogNode, DataKey, DataValue, Node, NodeListStub, NodeStatus, ServiceDetail, ServiceInstance,
     ServiceRegistrationListStub, ServiceRegistrationStub,
@@ -16,14 +16,14 @@ use serde::de::DeserializeOwned;
 const MAX_PARALLEL_REQUESTS: usize = 8;
 const ALL_NAMESPACES: &str = "*";
 
-pub(super) struct Source<'a> {
+pub(super) struct ApiDataSource<'a> {
     client: &'a Client,
     /// The queries of the current render, each with the index of its response.
     queries: Vec<Request>,
     nodes: Option<Vec<NodeListStub>>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> ApiDataSource<'a> {
     pub fn new(client: &'a Client) -> Self {
         Self { client, queries: Vec::new(), nodes: None }
     }
@@ -61,8 +61,8 @@ impl<'a> Source<'a> {
         match key {
             DataKey::ConsulService { name } => {
                 value.instances = self.instances("consul", ALL_NAMESPACES, name).await?;
-                let used: BTreeSet<_> = value.instances.iter().map(|instance| instance.node_id).collect();
-                value.nodes = self.nodes(|node| used.contains(&node.id)).await?;
+                let node_ids: BTreeSet<_> = value.instances.iter().map(|instance| instance.node_id).collect();
+                value.nodes = self.nodes(|node| node_ids.contains(&node.id)).await?;
             }
             DataKey::ConsulServices => value.services = self.services("consul", ALL_NAMESPACES).await?,
             DataKey::ConsulCatalog => {
@@ -79,7 +79,7 @@ impl<'a> Source<'a> {
                 value.instances.retain(|instance| value.nodes.first().is_some_and(|node| node.id == instance.node_id));
             }
             DataKey::Variable { namespace, path } => {
-                let path = path.split('/').map(segment).collect::<Vec<_>>().join("/");
+                let path = path.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/");
                 value.variable =
                     self.get(Request::get(format!("/v1/var/{path}")).query("namespace", namespace)).await?;
             }
@@ -100,7 +100,7 @@ impl<'a> Source<'a> {
 
     /// Reads an object that may not exist. A 404 has an index too, so that its creation can be awaited.
     async fn get<T: DeserializeOwned>(&mut self, request: Request) -> Result<Option<T>, ApiError> {
-        let response = self.client.send_any(request.clone()).await?;
+        let response = self.client.send_unchecked(request.clone()).await?;
         let index = ["X-Nomad-Index", "X-Consul-Index"]
             .iter()
             .find_map(|name| response.headers().get(*name))
@@ -127,9 +127,9 @@ impl<'a> Source<'a> {
         namespace: &str,
         name: &str,
     ) -> Result<Vec<Arc<ServiceInstance>>, ApiError> {
-        let request = Request::get(format!("/v1/service/{}", segment(name)));
+        let request = Request::get(format!("/v1/service/{}", encode_path_segment(name)));
         let details = self.list(request.query("provider", provider).query("namespace", namespace)).await?;
-        Ok(details.into_iter().map(instance).map(Arc::new).collect())
+        Ok(details.into_iter().map(to_service_instance).map(Arc::new).collect())
     }
 
     /// The names of services, each with the tags of all namespaces.
@@ -155,13 +155,13 @@ impl<'a> Source<'a> {
         Ok(instances)
     }
 
-    async fn nodes(&mut self, is_wanted: impl Fn(&NodeListStub) -> bool) -> Result<Vec<CatalogNode>, ApiError> {
+    async fn nodes(&mut self, predicate: impl Fn(&NodeListStub) -> bool) -> Result<Vec<CatalogNode>, ApiError> {
         if self.nodes.is_none() {
             self.nodes = Some(self.list(Request::get("/v1/nodes")).await?);
         }
-        let wanted: Vec<_> =
-            self.nodes.iter().flatten().filter(|node| is_wanted(node)).map(|node| self.node(node)).collect();
-        stream::iter(wanted).buffered(MAX_PARALLEL_REQUESTS).try_collect().await
+        let requests: Vec<_> =
+            self.nodes.iter().flatten().filter(|node| predicate(node)).map(|node| self.node(node)).collect();
+        stream::iter(requests).buffered(MAX_PARALLEL_REQUESTS).try_collect().await
     }
 
     /// Fetches the full node, because the list entries lack the metadata.
@@ -178,7 +178,7 @@ impl<'a> Source<'a> {
     }
 }
 
-fn instance(detail: ServiceDetail) -> ServiceInstance {
+fn to_service_instance(detail: ServiceDetail) -> ServiceInstance {
     let ServiceDetail {
         address,
         alloc_id,

@@ -22,8 +22,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let path = super::checked_path(arguments::one(&args.path, "<path>", "var get")?, context)?;
-    let format = args.out.unwrap_or(if context.terminal { Format::Table } else { Format::Json });
+    let path = super::checked_path(arguments::exactly_one(&args.path, "<path>", "var get")?, context)?;
+    let format = args.out.unwrap_or(if context.is_terminal { Format::Table } else { Format::Json });
     render::check_template(format == Format::GoTemplate, args.template.as_deref())?;
     let found = context.client.variable(path).await.map_err(|error| Failure::request("retrieving variable", &error))?;
     let variable = found.ok_or_else(|| Failure::new("Variable not found"))?;
@@ -35,7 +35,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
         None => {
             render::print(&variable, format, args.template, context)?;
             if format == Format::Table || context.open_ui {
-                render::link(path, context).await;
+                render::print_ui_link(path, context).await;
             }
         }
     }

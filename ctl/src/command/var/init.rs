@@ -43,13 +43,14 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> CommandResult {
-    let file_argument = arguments::optional(&args.file, "<filename>", "var init")?;
-    let by_name = if file_argument.is_some_and(|file| file.ends_with(".json")) { Syntax::Json } else { Syntax::Hcl };
-    let (default, text) = match args.out.unwrap_or(by_name) {
+    let file_argument = arguments::at_most_one(&args.file, "<filename>", "var init")?;
+    let syntax_from_extension =
+        if file_argument.is_some_and(|file| file.ends_with(".json")) { Syntax::Json } else { Syntax::Hcl };
+    let (default_file, text) = match args.out.unwrap_or(syntax_from_extension) {
         Syntax::Hcl => ("spec.nv.hcl", HCL),
         Syntax::Json => ("spec.nv.json", JSON),
     };
-    let file = file_argument.unwrap_or(default);
+    let file = file_argument.unwrap_or(default_file);
     specfile::write_private(Path::new(file), text.as_bytes())?;
     if !args.quiet {
         println!("Example variable specification written to {file}");

@@ -45,8 +45,8 @@ enum ListFormat {
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let prefix = arguments::optional(&args.prefix, "<prefix>", "var list")?.unwrap_or_default().to_owned();
-    let format = args.out.unwrap_or(if context.terminal { ListFormat::Table } else { ListFormat::Json });
+    let prefix = arguments::at_most_one(&args.prefix, "<prefix>", "var list")?.unwrap_or_default().to_owned();
+    let format = args.out.unwrap_or(if context.is_terminal { ListFormat::Table } else { ListFormat::Json });
     render::check_template(format == ListFormat::GoTemplate, args.template.as_deref())?;
     let options = ListOptions { prefix, filter: args.filter, ..args.page.options() };
     let response =
@@ -61,23 +61,23 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
         }
         ListFormat::Json => drop(json.print(&variables)?),
         ListFormat::Table if variables.is_empty() => println!("No variables found"),
-        ListFormat::Table => println!("{}", table(&variables)),
+        ListFormat::Table => println!("{}", format_table(&variables)),
         ListFormat::Terse if context.namespace() == "*" => {
             variables.iter().for_each(|variable| println!("{}|{}", variable.namespace, variable.path));
         }
         ListFormat::Terse => variables.iter().for_each(|variable| println!("{}", variable.path)),
     }
-    page::announce_next("var list", &next_token);
+    page::print_next_page_hint("var list", &next_token);
     if format == ListFormat::Table || context.open_ui {
-        crate::hint::web_ui(context, "and manage variables", "/variables").await;
+        crate::hint::print_web_ui_link(context, "and manage variables", "/variables").await;
     }
     Ok(0)
 }
 
-fn table(variables: &[VariableMetadata]) -> String {
+fn format_table(variables: &[VariableMetadata]) -> String {
     let mut table = Table::new(&["Namespace", "Path", "Last Updated"]);
     for variable in variables {
-        table.row([variable.namespace.as_str(), &variable.path, &text::local(Time(variable.modify_time))]);
+        table.add_row([variable.namespace.as_str(), &variable.path, &text::local_time(Time(variable.modify_time))]);
     }
-    table.text()
+    table.render()
 }

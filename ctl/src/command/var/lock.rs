@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
-use nomadd_api::{ApiError, Checked, Client};
+use nomadd_api::{ApiError, Client, WriteOutcome};
 use nomadd_model::{Variable, VariableLock};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
@@ -12,12 +12,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, chain};
+use crate::failure::{CommandResult, Failure, format_error_chain};
 
 /// How long a command has between SIGTERM and SIGKILL. Servers keep a lock for twice its TTL, and a TTL is at least 10 s.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a failed renewal is retried.
-const RENEW_RETRY: Duration = Duration::from_secs(1);
+const RENEW_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `var lock`.
@@ -25,15 +25,15 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Args {
     /// The variable's path, then the command and its arguments
     #[arg(value_name = "PATH COMMAND", trailing_var_arg = true)]
-    words: Vec<String>,
+    positionals: Vec<String>,
     /// How long the lock lasts without renewal, from 10s to 24h
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = parse_duration)]
     ttl: Duration,
     /// How long the lock cannot be acquired after it has expired
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = parse_duration)]
     delay: Duration,
     /// Delay between attempts to acquire the lock
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     backoff: Duration,
     /// Maximum number of retries after a failed request
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
@@ -49,7 +49,7 @@ pub struct Args {
     verbose: bool,
 }
 
-fn duration(text: &str) -> Result<Duration, &'static str> {
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     let nanoseconds = nomadd_model::Duration::parse(text).ok().and_then(|duration| u64::try_from(duration.0).ok());
     nanoseconds.filter(|count| *count > 0).map(Duration::from_nanos).ok_or("a duration such as 15s is expected")
 }
@@ -60,13 +60,13 @@ struct Lease<'a> {
     path: &'a str,
     id: String,
     /// When the last successful request was sent. The servers' timer started no earlier.
-    since: Instant,
+    renewed_at: Instant,
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
-    let ([path, "--", command @ ..] | [path, command @ ..]) = words.as_slice() else { return Err(usage()) };
-    let [program, arguments @ ..] = command else { return Err(usage()) };
+    let positionals: Vec<&str> = args.positionals.iter().map(String::as_str).collect();
+    let ([path, "--", command @ ..] | [path, command @ ..]) = positionals.as_slice() else { return Err(usage_error()) };
+    let [program, arguments @ ..] = command else { return Err(usage_error()) };
     let path = super::checked_path(path, context)?;
     let mut child = if args.shell {
         let mut shell =
@@ -87,37 +87,40 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     }
     let outcome = supervise(&mut child, &lease, args.ttl).await;
     match timeout(RELEASE_TIMEOUT, context.client.release_lock(path, &lease.id)).await {
-        Ok(Ok(Checked::Applied(()))) if args.verbose => eprintln!("Released the lock on {path:?}"),
+        Ok(Ok(WriteOutcome::Applied(()))) if args.verbose => eprintln!("Released the lock on {path:?}"),
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => eprintln!("Warning: the lock was not released and will expire: {}", chain(&error)),
+        Ok(Err(error)) => {
+            eprintln!("Warning: the lock was not released and will expire: {}", format_error_chain(&error))
+        }
         Err(_) => eprintln!("Warning: the lock was not released and will expire: the agent did not respond"),
     }
     outcome
 }
 
-fn usage() -> Failure {
+fn usage_error() -> Failure {
     Failure::usage("This command takes at least two arguments: <path> <command>", "var lock")
 }
 
 /// Waits for the lock. Returns `None` if another process holds it and `-early-return` was given.
 async fn acquire<'a>(args: &Args, path: &'a str, context: &'a Context) -> Result<Option<Lease<'a>>, Failure> {
     let client = &context.client;
-    let text =
+    let format_duration =
         |duration: Duration| nomadd_model::Duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)).to_string();
-    let lock = VariableLock { ttl: text(args.ttl), lock_delay: text(args.delay), id: String::new() };
+    let lock =
+        VariableLock { ttl: format_duration(args.ttl), lock_delay: format_duration(args.delay), id: String::new() };
     // A request without items leaves the variable's existing items unchanged.
     let request =
         Variable { namespace: context.namespace().into(), path: path.into(), lock: Some(lock), ..Variable::default() };
-    let mut errors = 0;
+    let mut error_count = 0;
     loop {
-        let since = Instant::now();
+        let sent_at = Instant::now();
         match client.acquire_lock(&request).await {
-            Ok(Checked::Applied(variable)) => {
-                return Ok(Some(Lease { client, path, id: variable.lock.unwrap_or_default().id, since }));
+            Ok(WriteOutcome::Applied(variable)) => {
+                return Ok(Some(Lease { client, path, id: variable.lock.unwrap_or_default().id, renewed_at: sent_at }));
             }
-            Ok(Checked::Conflict(_)) if args.early_return => return Ok(None),
-            Ok(Checked::Conflict(_)) => errors = 0,
-            Err(error) if errors < args.max_retry && is_transient(&error) => errors += 1,
+            Ok(WriteOutcome::Conflict(_)) if args.early_return => return Ok(None),
+            Ok(WriteOutcome::Conflict(_)) => error_count = 0,
+            Err(error) if error_count < args.max_retry && is_transient(&error) => error_count += 1,
             Err(error) => return Err(Failure::request("acquiring the lock", &error)),
         }
         sleep(args.backoff).await;
@@ -130,16 +133,18 @@ fn is_transient(error: &ApiError) -> bool {
 
 /// Renews the lock until that fails, and returns the reason.
 async fn renew_until_lost(lease: &Lease<'_>, ttl: Duration) -> String {
-    let mut since = lease.since;
-    let mut next = since + ttl / 3;
+    let mut renewed_at = lease.renewed_at;
+    let mut next_renewal = renewed_at + ttl / 3;
     loop {
-        sleep_until(next).await;
-        let sent = Instant::now();
-        match timeout_at(since + ttl, lease.client.renew_lock(lease.path, &lease.id)).await {
-            Ok(Ok(Checked::Applied(()))) => (since, next) = (sent, sent + ttl / 3),
-            Ok(Ok(Checked::Conflict(_))) => return "it has expired or was released".to_owned(),
-            Ok(Err(error)) if is_transient(&error) && sent + RENEW_RETRY < since + ttl => next = sent + RENEW_RETRY,
-            Ok(Err(error)) => return chain(&error),
+        sleep_until(next_renewal).await;
+        let sent_at = Instant::now();
+        match timeout_at(renewed_at + ttl, lease.client.renew_lock(lease.path, &lease.id)).await {
+            Ok(Ok(WriteOutcome::Applied(()))) => (renewed_at, next_renewal) = (sent_at, sent_at + ttl / 3),
+            Ok(Ok(WriteOutcome::Conflict(_))) => return "it has expired or was released".to_owned(),
+            Ok(Err(error)) if is_transient(&error) && sent_at + RENEW_RETRY_DELAY < renewed_at + ttl => {
+                next_renewal = sent_at + RENEW_RETRY_DELAY
+            }
+            Ok(Err(error)) => return format_error_chain(&error),
             Err(_) => return "the agent did not respond within the TTL".to_owned(),
         }
     }
@@ -147,41 +152,42 @@ async fn renew_until_lost(lease: &Lease<'_>, ttl: Duration) -> String {
 
 /// Runs the command until it exits, forwards signals to it, and returns its exit code.
 async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> CommandResult {
-    let failed = |error: std::io::Error| Failure::new(format!("Error running the command: {error}"));
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
+    let to_failure = |error: std::io::Error| Failure::new(format!("Error running the command: {error}"));
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(to_failure)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(to_failure)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(to_failure)?;
     // A process group lets signals reach the command's children, but a background group cannot read from the terminal.
-    let own_group = !std::io::stdin().is_terminal();
-    if own_group {
+    let uses_process_group = !std::io::stdin().is_terminal();
+    if uses_process_group {
         command.process_group(0);
     }
-    let mut child: Child = command.spawn().map_err(failed)?;
+    let mut child: Child = command.spawn().map_err(to_failure)?;
     let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-    let send = |signal| {
+    let send_signal = |signal| {
         // This fails only if the command has already exited.
-        let _ = pid.map(|pid| if own_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) });
+        let _ =
+            pid.map(|pid| if uses_process_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) });
     };
-    let mut lost = std::pin::pin!(renew_until_lost(lease, ttl));
+    let mut lock_lost = std::pin::pin!(renew_until_lost(lease, ttl));
     let reason = loop {
         tokio::select! {
             status = child.wait() => {
-                let status = status.map_err(failed)?;
+                let status = status.map_err(to_failure)?;
                 let code = status.code().or(status.signal().map(|signal| 128 + signal));
                 return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
             }
-            reason = &mut lost => break reason,
+            reason = &mut lock_lost => break reason,
             // On a terminal, Ctrl-C reaches the command directly.
-            _ = interrupt.recv() => if own_group { send(Signal::INT) },
-            _ = terminate.recv() => send(Signal::TERM),
-            _ = hangup.recv() => send(Signal::HUP),
+            _ = interrupt.recv() => if uses_process_group { send_signal(Signal::INT) },
+            _ = terminate.recv() => send_signal(Signal::TERM),
+            _ = hangup.recv() => send_signal(Signal::HUP),
         }
     };
-    send(Signal::TERM);
-    let ended = timeout(KILL_TIMEOUT, child.wait()).await.is_ok();
-    if own_group || !ended {
-        send(Signal::KILL);
+    send_signal(Signal::TERM);
+    let has_exited = timeout(KILL_TIMEOUT, child.wait()).await.is_ok();
+    if uses_process_group || !has_exited {
+        send_signal(Signal::KILL);
     }
-    child.wait().await.map_err(failed)?;
+    child.wait().await.map_err(to_failure)?;
     Err(Failure::new(format!("Lost the lock on {:?}, so the command was stopped: {reason}", lease.path)))
 }

@@ -1,6 +1,6 @@
 //! `var purge`: deletes a variable.
 
-use nomadd_api::Checked;
+use nomadd_api::WriteOutcome;
 
 use crate::command::arguments;
 use crate::context::Context;
@@ -17,10 +17,10 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let path = super::checked_path(arguments::one(&args.path, "<path>", "var purge")?, context)?;
-    let deleted = context.client.delete_variable(path, args.check_index).await;
-    if let Checked::Conflict(current) = deleted.map_err(|error| Failure::request("purging variable", &error))? {
-        return Err(super::conflict(args.check_index, &current, ""));
+    let path = super::checked_path(arguments::exactly_one(&args.path, "<path>", "var purge")?, context)?;
+    let result = context.client.delete_variable(path, args.check_index).await;
+    if let WriteOutcome::Conflict(current) = result.map_err(|error| Failure::request("purging variable", &error))? {
+        return Err(super::conflict_failure(args.check_index, &current, ""));
     }
     println!("Successfully purged variable {path:?}!");
     Ok(0)

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::Block;
+use crate::table::KeyValueBlock;
 use crate::text;
 
 /// A value of `-out`.
@@ -42,21 +42,26 @@ pub fn check_template(wants_template: bool, template: Option<&str>) -> Result<()
 pub fn print(variable: &Variable, format: Format, template: Option<String>, context: &Context) -> Result<(), Failure> {
     match format {
         Format::GoTemplate => drop(Output { template, ..Output::default() }.print(variable)?),
-        Format::Hcl => print!("{}", hcl(variable)),
-        Format::Json => println!("{}", json(variable)),
+        Format::Hcl => print!("{}", format_hcl(variable)),
+        Format::Json => println!("{}", format_json(variable)),
         Format::None => {}
-        Format::Table => println!("{}", table(variable, context)),
+        Format::Table => println!("{}", format_table(variable, context)),
     }
     Ok(())
 }
 
 /// Prints a link to the variable's page in the web UI.
-pub async fn link(path: &str, context: &Context) {
-    crate::hint::web_ui(context, "variable details", &format!("/variables/var/{path}@{}", context.namespace())).await;
+pub async fn print_ui_link(path: &str, context: &Context) {
+    crate::hint::print_web_ui_link(
+        context,
+        "variable details",
+        &format!("/variables/var/{path}@{}", context.namespace()),
+    )
+    .await;
 }
 
 /// Formats a variable as JSON, with the fields in Nomad's order.
-fn json(variable: &Variable) -> String {
+fn format_json(variable: &Variable) -> String {
     let fields = [
         ("Namespace", json!(variable.namespace)),
         ("Path", json!(variable.path)),
@@ -72,9 +77,10 @@ fn json(variable: &Variable) -> String {
     format!("{{\n{}\n}}", lines.join(",\n"))
 }
 
-fn hcl(variable: &Variable) -> String {
+fn format_hcl(variable: &Variable) -> String {
     let Variable { create_index, create_time, items, lock: _, modify_index, modify_time, namespace, path } = variable;
-    let items: String = items.iter().map(|(key, value)| format!("  {} = {}\n", quoted(key), quoted(value))).collect();
+    let items: String =
+        items.iter().map(|(key, value)| format!("  {} = {}\n", quote_hcl(key), quote_hcl(value))).collect();
     format!(
         "namespace    = {}\n\
          path         = {}\n\
@@ -83,13 +89,13 @@ fn hcl(variable: &Variable) -> String {
          create_time  = {create_time} # Set by server\n\
          modify_time  = {modify_time} # Set by server\n\n\
          items = {{\n{items}}}\n",
-        quoted(namespace),
-        quoted(path),
+        quote_hcl(namespace),
+        quote_hcl(path),
     )
 }
 
 /// Quotes a string so that HCL parses it back to exactly this text.
-fn quoted(text: &str) -> String {
+fn quote_hcl(text: &str) -> String {
     let mut out = String::from('"');
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -104,17 +110,17 @@ fn quoted(text: &str) -> String {
     out + "\""
 }
 
-fn table(variable: &Variable, context: &Context) -> String {
-    let mut head = Block::new()
+fn format_table(variable: &Variable, context: &Context) -> String {
+    let mut head = KeyValueBlock::new()
         .with("Namespace", &variable.namespace)
         .with("Path", &variable.path)
-        .with("Create Time", text::local(Time(variable.create_time)));
+        .with("Create Time", text::local_time(Time(variable.create_time)));
     if variable.modify_time != variable.create_time {
-        head.put("Modify Time", text::local(Time(variable.modify_time)));
+        head.add("Modify Time", text::local_time(Time(variable.modify_time)));
     }
-    head.put("Check Index", variable.modify_index);
-    let items = variable.items.iter().fold(Block::new(), |block, (key, value)| block.with(key, value));
-    format!("{}\n\n{}\n{}", head.text(), context.bold("Items"), items.text())
+    head.add("Check Index", variable.modify_index);
+    let items = variable.items.iter().fold(KeyValueBlock::new(), |block, (key, value)| block.with(key, value));
+    format!("{}\n\n{}\n{}", head.render(), context.bold("Items"), items.render())
 }
 
 #[cfg(test)]
@@ -123,16 +129,16 @@ mod tests {
     use crate::command::var::spec;
 
     #[test]
-    fn what_is_printed_is_read_back_unchanged() {
+    fn hcl_and_json_output_round_trip() {
         let mut variable =
             Variable { path: "a/b".into(), namespace: "n".into(), modify_index: 7, ..Variable::default() };
         for (key, value) in [("a.b c", "x\"y\\z\r\n\t\u{1b}é"), ("t", "${a \"} $${b} %{c}"), ("n", "007"), ("e", "")] {
             variable.items.insert(key.to_owned(), value.to_owned());
         }
-        for text in [hcl(&variable), json(&variable)] {
-            let read = spec::parse("spec", &text).unwrap();
-            assert_eq!(*read.items, *variable.items, "{text}");
-            assert_eq!(read, variable);
+        for text in [format_hcl(&variable), format_json(&variable)] {
+            let parsed = spec::parse("spec", &text).unwrap();
+            assert_eq!(*parsed.items, *variable.items, "{text}");
+            assert_eq!(parsed, variable);
         }
     }
 }

@@ -9,17 +9,19 @@ use crate::specfile::Fields;
 pub fn parse(name: &str, text: &str) -> Result<Variable, Failure> {
     let mut fields = Fields::parse_exact(name, text)?.with_api_names();
     let variable = Variable {
-        namespace: fields.text("namespace")?.unwrap_or_default().into(),
-        path: fields.text("path")?.unwrap_or_default().into(),
-        modify_index: fields.parsed("modify_index", "a whole number", |text| text.parse().ok())?.unwrap_or_default(),
-        items: Redacted(fields.map("items")?.unwrap_or_default()),
+        namespace: fields.take_string("namespace")?.unwrap_or_default().into(),
+        path: fields.take_string("path")?.unwrap_or_default().into(),
+        modify_index: fields
+            .take_parsed("modify_index", "a whole number", |text| text.parse().ok())?
+            .unwrap_or_default(),
+        items: Redacted(fields.take_map("items")?.unwrap_or_default()),
         ..Variable::default()
     };
     // `var get` prints these, and its output must be usable as a file.
     for key in ["create_index", "create_time", "modify_time"] {
-        fields.text(key)?;
+        fields.take_string(key)?;
     }
-    fields.block("lock")?;
+    fields.take_block("lock")?;
     fields.finish()?;
     Ok(variable)
 }
@@ -37,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_key_is_named_with_its_position_and_the_right_one() {
+    fn unknown_key_error_has_position_and_suggestion() {
         let message = parse("v.hcl", "path = \"a\"\nitem {\n  a = \"secret\"\n}").unwrap_err().message;
         assert_eq!(message, "Error parsing v.hcl:2:1: \"item\" is not known here; did you mean \"items\"?");
     }

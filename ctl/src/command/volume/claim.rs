@@ -57,7 +57,7 @@ impl Claim {
     }
 }
 
-async fn all(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>, Failure> {
+async fn fetch_claims(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>, Failure> {
     context
         .client
         .host_volume_claims()
@@ -66,8 +66,8 @@ async fn all(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>, Failure
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
-    let matches_filter = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
-    let mut claims = all(context).await?;
+    let matches_filter = |filter: &Option<String>, value: &str| filter.as_ref().is_none_or(|filter| filter == value);
+    let mut claims = fetch_claims(context).await?;
     claims.retain(|claim| {
         matches_filter(&args.job, &claim.job_id)
             && matches_filter(&args.group, &claim.task_group_name)
@@ -76,49 +76,49 @@ async fn list(args: List, context: &Context) -> CommandResult {
     if !args.output.print(&claims)? {
         match claims.is_empty() {
             true => println!("No task group host volume claims found"),
-            false => println!("{}", table(&claims, IdLength::of(args.verbose))),
+            false => println!("{}", format_table(&claims, IdLength::from_verbose(args.verbose))),
         }
     }
     Ok(0)
 }
 
 async fn delete(args: Delete, context: &Context) -> CommandResult {
-    let prefix = arguments::one(&args.id, "<claim_id>", "volume claim delete")?;
+    let prefix = arguments::exactly_one(&args.id, "<claim_id>", "volume claim delete")?;
     if prefix.len() < 2 {
         return Err(Failure::new("Identifier must contain at least two characters."));
     }
-    let mut found = all(context).await?;
+    let mut found = fetch_claims(context).await?;
     found.retain(|claim| claim.id.starts_with(prefix));
     let claim = find::exact_or_only(
         found,
         |claim| claim.id == prefix,
         || format!("No claim(s) with prefix or ID {prefix:?} found"),
-        |many| format!("Prefix matched multiple claims\n\n{}", table(many, IdLength::Full)),
+        |matches| format!("Prefix matched multiple claims\n\n{}", format_table(matches, IdLength::Full)),
     )?;
     let question = format!(
         "Without this claim, group {:?} of job {:?} may be placed on a volume that does not have its data. Delete it?",
         claim.task_group_name, claim.job_id
     );
-    if !args.yes && !confirm::ask(&question)? {
+    if !args.yes && !confirm::prompt(&question)? {
         println!("Cancelling claim deletion");
         return Ok(0);
     }
-    let deleted = find::with_namespace(context, &claim.namespace).client.delete_host_volume_claim(&claim.id).await;
-    deleted.map_err(|error| Failure::request("deleting claim", &error))?;
+    let result = find::with_namespace(context, &claim.namespace).client.delete_host_volume_claim(&claim.id).await;
+    result.map_err(|error| Failure::request("deleting claim", &error))?;
     println!("Task group host volume claim {} successfully deleted", claim.id);
     Ok(0)
 }
 
-fn table(claims: &[TaskGroupHostVolumeClaim], length: IdLength) -> String {
+fn format_table(claims: &[TaskGroupHostVolumeClaim], id_length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Namespace", "Job ID", "Volume ID", "Volume Name"]);
     for claim in claims {
-        table.row([
-            &length.id(&claim.id),
+        table.add_row([
+            &id_length.format(&claim.id),
             &claim.namespace,
             &claim.job_id,
-            &length.id(&claim.volume_id),
+            &id_length.format(&claim.volume_id),
             &claim.volume_name,
         ]);
     }
-    table.text()
+    table.render()
 }

@@ -8,7 +8,7 @@ use nomadd_model::HostVolume;
 use super::spec::{self, Spec};
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, command};
+use crate::failure::{CommandResult, Failure, suggested_command};
 use crate::text::{IdLength, printable};
 use crate::{monitor, specfile};
 
@@ -42,8 +42,8 @@ pub struct Create {
 }
 
 /// Reads the specification. A volume without a namespace gets the command's namespace.
-fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failure> {
-    let (name, text) = specfile::read_spec(arguments::one(&args.file, "<input>", command)?)?;
+fn load_spec(args: &Register, command: &str, context: &Context) -> Result<Spec, Failure> {
+    let (name, text) = specfile::read_spec(arguments::exactly_one(&args.file, "<input>", command)?)?;
     let mut spec = spec::parse(&name, &text)?;
     let (id, namespace) = match &mut spec {
         Spec::Csi(_) if args.id.is_some() => {
@@ -58,10 +58,10 @@ fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failu
         Spec::Host(volume) => (&mut volume.id, &mut volume.namespace),
     };
     match &args.id {
-        Some(given) if !id.is_empty() && id != given => {
-            return Err(Failure::new(format!("-id {given:?} differs from the id {id:?} in {name}")));
+        Some(id_flag) if !id.is_empty() && id != id_flag => {
+            return Err(Failure::new(format!("-id {id_flag:?} differs from the id {id:?} in {name}")));
         }
-        Some(given) => id.clone_from(given),
+        Some(id_flag) => id.clone_from(id_flag),
         None => {}
     }
     if namespace.is_empty() {
@@ -70,23 +70,23 @@ fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failu
     Ok(spec)
 }
 
-fn warn(warnings: &str) {
+fn print_warnings(warnings: &str) {
     if !warnings.is_empty() {
         eprintln!("Volume Warnings:\n{}", crate::text::printable_lines(warnings));
     }
 }
 
 pub async fn register(args: Register, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("registering volume", &error);
-    match load(&args, "volume register", context)? {
+    let to_failure = |error: ApiError| Failure::request("registering volume", &error);
+    match load_spec(&args, "volume register", context)? {
         Spec::Csi(volume) => {
             let id = volume.id.clone();
-            warn(&context.client.register_csi_volume(*volume).await.map_err(failed)?.warnings);
+            print_warnings(&context.client.register_csi_volume(*volume).await.map_err(to_failure)?.warnings);
             println!("Volume {id:?} registered");
         }
         Spec::Host(volume) => {
-            let response = context.client.register_host_volume(*volume).await.map_err(failed)?;
-            warn(&response.warnings);
+            let response = context.client.register_host_volume(*volume).await.map_err(to_failure)?;
+            print_warnings(&response.warnings);
             let volume = response.volume.unwrap_or_default();
             println!("Registered host volume {} with ID {}", printable(&volume.name), volume.id);
         }
@@ -95,11 +95,11 @@ pub async fn register(args: Register, context: &Context) -> CommandResult {
 }
 
 pub async fn create(args: Create, context: &Context) -> CommandResult {
-    let failed = |error: ApiError| Failure::request("creating volume", &error);
-    match load(&args.source, "volume create", context)? {
+    let to_failure = |error: ApiError| Failure::request("creating volume", &error);
+    match load_spec(&args.source, "volume create", context)? {
         Spec::Csi(volume) => {
-            let response = context.client.create_csi_volume(*volume).await.map_err(failed)?;
-            warn(&response.warnings);
+            let response = context.client.create_csi_volume(*volume).await.map_err(to_failure)?;
+            print_warnings(&response.warnings);
             for volume in response.volumes {
                 println!(
                     "Created external volume {} with ID {}",
@@ -109,15 +109,15 @@ pub async fn create(args: Create, context: &Context) -> CommandResult {
             }
         }
         Spec::Host(volume) => {
-            let response = context.client.create_host_volume(*volume).await.map_err(failed)?;
-            warn(&response.warnings);
+            let response = context.client.create_host_volume(*volume).await.map_err(to_failure)?;
+            print_warnings(&response.warnings);
             let volume = response.volume.unwrap_or_default();
             let arrow = if args.detach { "" } else { "==> " };
             println!("{arrow}Created host volume {} with ID {}", printable(&volume.name), volume.id);
             if !args.detach {
                 wait_until_ready(
                     &volume,
-                    IdLength::of(args.verbose),
+                    IdLength::from_verbose(args.verbose),
                     &find::with_namespace(context, &volume.namespace),
                 )
                 .await?;
@@ -127,19 +127,19 @@ pub async fn create(args: Create, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-async fn wait_until_ready(volume: &HostVolume, length: IdLength, context: &Context) -> Result<(), Failure> {
-    monitor::head(context, &format!("Monitoring volume {:?}...", length.id(&volume.id)));
+async fn wait_until_ready(volume: &HostVolume, id_length: IdLength, context: &Context) -> Result<(), Failure> {
+    monitor::print_heading(context, &format!("Monitoring volume {:?}...", id_length.format(&volume.id)));
     let (deadline, mut index) = (Instant::now() + READY_TIMEOUT, 0);
     loop {
         let response = context.client.host_volume(&volume.id, index).await;
         let response = response.map_err(|error| Failure::request("monitoring volume", &error))?;
         let state = response.value.state;
         if state == "ready" {
-            monitor::head(context, &format!("Volume {:?} ready", volume.name));
+            monitor::print_heading(context, &format!("Volume {:?} ready", volume.name));
             return Ok(());
         }
         if state != "pending" || Instant::now() > deadline {
-            let status = command("node status", "", &volume.node_id);
+            let status = suggested_command("node status", "", &volume.node_id);
             return Err(Failure::new(format!(
                 "Volume {:?} is {state}: its node does not report it. See '{status}'",
                 volume.name

@@ -9,7 +9,7 @@ use crate::failure::{CommandResult, Failure};
 use crate::text::IdLength;
 
 /// The shortest ID prefix that can delete a host volume. It is the length that `volume status` shows.
-const MIN_PREFIX: usize = 8;
+const MIN_PREFIX_LEN: usize = 8;
 
 /// Arguments of `volume delete`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +42,7 @@ pub struct Deregister {
 pub struct Detach {
     /// Volume ID and node ID, or their prefixes
     #[arg(value_name = "VOLUME NODE")]
-    words: Vec<String>,
+    positionals: Vec<String>,
     /// Release them without the node's confirmation; if it still writes, a second writer can corrupt the volume
     #[arg(long)]
     force: bool,
@@ -50,8 +50,8 @@ pub struct Detach {
 
 /// Deleting destroys data, so a volume is never chosen by an arbitrary prefix.
 pub async fn delete(args: Delete, context: &Context) -> CommandResult {
-    let argument = arguments::one(&args.id, "<vol id>", "volume delete")?;
-    let (id, deleted) = match args.kind {
+    let argument = arguments::exactly_one(&args.id, "<vol id>", "volume delete")?;
+    let (id, result) = match args.kind {
         Kind::Csi if args.force => return Err(Failure::new("-force is for host volumes; add -type host")),
         Kind::Host if !args.secret.is_empty() => return Err(Failure::new("-secret is for CSI volumes")),
         Kind::Csi => {
@@ -64,22 +64,22 @@ pub async fn delete(args: Delete, context: &Context) -> CommandResult {
         Kind::Host => {
             let mut found = lookup::host_matches(argument, context).await?;
             found.retain(|volume| {
-                volume.name == argument || (argument.len() >= MIN_PREFIX && volume.id.starts_with(argument))
+                volume.name == argument || (argument.len() >= MIN_PREFIX_LEN && volume.id.starts_with(argument))
             });
             if found.is_empty() {
                 return Err(Failure::new(format!(
                     "Error deleting volume: no host volume has the name or ID {argument:?}"
                 )));
             }
-            let volume = lookup::one_host(found, argument)?;
-            let deleted = find::with_namespace(context, &volume.namespace)
+            let volume = lookup::select_host_volume(found, argument)?;
+            let result = find::with_namespace(context, &volume.namespace)
                 .client
                 .delete_host_volume(&volume.id, args.force)
                 .await;
-            (volume.id, deleted)
+            (volume.id, result)
         }
     };
-    deleted.map_err(|error| Failure::request("deleting volume", &error))?;
+    result.map_err(|error| Failure::request("deleting volume", &error))?;
     println!("Successfully deleted volume {id:?}!");
     Ok(0)
 }
@@ -89,33 +89,33 @@ fn is_uuid(text: &str) -> bool {
 }
 
 pub async fn deregister(args: Deregister, context: &Context) -> CommandResult {
-    let prefix = arguments::one(&args.id, "<id>", "volume deregister")?;
-    let volume = lookup::one_csi(lookup::csi_matches(prefix, context).await?, prefix)?;
-    if args.force && !confirm::ask(&format!("Are you sure you want to force deregister volume {:?}?", volume.id))? {
+    let prefix = arguments::exactly_one(&args.id, "<id>", "volume deregister")?;
+    let volume = lookup::select_csi_volume(lookup::csi_matches(prefix, context).await?, prefix)?;
+    if args.force && !confirm::prompt(&format!("Are you sure you want to force deregister volume {:?}?", volume.id))? {
         println!("Cancelling volume deregister");
         return Ok(0);
     }
-    let removed =
+    let result =
         find::with_namespace(context, &volume.namespace).client.deregister_csi_volume(&volume.id, args.force).await;
-    removed.map_err(|error| Failure::request("deregistering volume", &error))?;
+    result.map_err(|error| Failure::request("deregistering volume", &error))?;
     println!("Successfully deregistered volume {:?}!", volume.id);
     Ok(0)
 }
 
 pub async fn detach(args: Detach, context: &Context) -> CommandResult {
-    let [prefix, node] = args.words.as_slice() else {
+    let [prefix, node] = args.positionals.as_slice() else {
         return Err(Failure::usage("This command takes two arguments: <vol id> <node id>", "volume detach"));
     };
-    let volume = lookup::one_csi(lookup::csi_matches(prefix, context).await?, prefix)?;
+    let volume = lookup::select_csi_volume(lookup::csi_matches(prefix, context).await?, prefix)?;
     // A purged node can still hold a claim, so a full ID is not looked up.
     let node_id = match is_uuid(node) {
         true => node.clone(),
         false => find::node(context, node, IdLength::Short, "detaching volume", "prefix").await?.id.to_string(),
     };
-    let detached = find::with_namespace(context, &volume.namespace)
+    let result = find::with_namespace(context, &volume.namespace)
         .client
         .detach_csi_volume(&volume.id, &node_id, args.force)
         .await;
-    detached.map_err(|error| Failure::request("detaching volume", &error))?;
+    result.map_err(|error| Failure::request("detaching volume", &error))?;
     Ok(0)
 }

@@ -99,8 +99,8 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> CommandResult {
-    let default = if args.json { "volume.json" } else { "volume.hcl" };
-    let file = arguments::optional(&args.file, "<filename>", "volume init")?.unwrap_or(default);
+    let default_file = if args.json { "volume.json" } else { "volume.hcl" };
+    let file = arguments::at_most_one(&args.file, "<filename>", "volume init")?.unwrap_or(default_file);
     let text = match (args.kind, args.json || file.ends_with(".json")) {
         (Kind::Csi, false) => CSI_HCL,
         (Kind::Csi, true) => CSI_JSON,
@@ -118,7 +118,7 @@ mod tests {
     use crate::command::volume::spec;
 
     #[test]
-    fn the_examples_mean_the_same_in_both_syntaxes() {
+    fn hcl_and_json_examples_are_equivalent() {
         for (hcl, json) in [(CSI_HCL, CSI_JSON), (HOST_HCL, HOST_JSON)] {
             assert_eq!(spec::parse("a.hcl", hcl).unwrap(), spec::parse("a.json", json).unwrap());
         }

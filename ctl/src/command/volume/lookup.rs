@@ -15,36 +15,36 @@ pub async fn csi_matches(prefix: &str, context: &Context) -> Result<Vec<CSIVolum
 
 /// Lists the host volumes whose ID or name starts with a prefix.
 pub async fn host_matches(prefix: &str, context: &Context) -> Result<Vec<HostVolumeStub>, Failure> {
-    let listed = context.client.host_volumes("", "").await;
-    let mut found = listed.map_err(|error| Failure::request("listing host volumes", &error))?;
+    let result = context.client.host_volumes("", "").await;
+    let mut found = result.map_err(|error| Failure::request("listing host volumes", &error))?;
     found.retain(|volume| volume.id.starts_with(prefix) || volume.name.starts_with(prefix));
     Ok(found)
 }
 
 /// Selects the exact or only match among CSI volumes.
-pub fn one_csi(found: Vec<CSIVolumeListStub>, prefix: &str) -> Result<CSIVolumeListStub, Failure> {
+pub fn select_csi_volume(found: Vec<CSIVolumeListStub>, prefix: &str) -> Result<CSIVolumeListStub, Failure> {
     find::exact_or_only(
         found,
         |volume| volume.id == prefix,
         || format!("No volumes(s) with prefix or ID {prefix:?} found"),
-        |many| format!("Prefix matched multiple volumes\n\n{}", csi_table(many)),
+        |matches| format!("Prefix matched multiple volumes\n\n{}", csi_table(matches)),
     )
 }
 
 /// Selects the exact or only match among host volumes.
-pub fn one_host(found: Vec<HostVolumeStub>, prefix: &str) -> Result<HostVolumeStub, Failure> {
+pub fn select_host_volume(found: Vec<HostVolumeStub>, prefix: &str) -> Result<HostVolumeStub, Failure> {
     find::exact_or_only(
         found,
         |volume| volume.id == prefix || volume.name == prefix,
         || format!("Error listing host volumes: no volumes with prefix or ID {prefix:?} found"),
-        |many| format!("Prefix matched multiple volumes\n\n{}", host_table(many, IdLength::Short)),
+        |matches| format!("Prefix matched multiple volumes\n\n{}", host_table(matches, IdLength::Short)),
     )
 }
 
 pub fn csi_table(volumes: &[CSIVolumeListStub]) -> String {
     let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Schedulable", "Access Mode"]);
     for volume in volumes {
-        table.row([
+        table.add_row([
             &volume.id,
             or_none(&volume.name),
             &volume.namespace,
@@ -53,21 +53,21 @@ pub fn csi_table(volumes: &[CSIVolumeListStub]) -> String {
             or_none(&volume.access_mode),
         ]);
     }
-    table.text()
+    table.render()
 }
 
-pub fn host_table(volumes: &[HostVolumeStub], length: IdLength) -> String {
+pub fn host_table(volumes: &[HostVolumeStub], id_length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Node ID", "Node Pool", "State"]);
     for volume in volumes {
-        table.row([
-            &length.id(&volume.id),
+        table.add_row([
+            &id_length.format(&volume.id),
             &volume.name,
             &volume.namespace,
             or_none(&volume.plugin_id),
-            &length.id(&volume.node_id),
+            &id_length.format(&volume.node_id),
             or_none(&volume.node_pool),
             &volume.state,
         ]);
     }
-    table.text()
+    table.render()
 }

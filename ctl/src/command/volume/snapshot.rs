@@ -26,7 +26,7 @@ pub enum Snapshot {
 pub struct Create {
     /// The volume's ID, and a name for the snapshot [default: the ID and the time]
     #[arg(value_name = "VOLUME NAME")]
-    words: Vec<String>,
+    positionals: Vec<String>,
     /// A parameter for the plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     parameter: Vec<String>,
@@ -43,7 +43,7 @@ pub struct Create {
 pub struct Delete {
     /// The plugin's ID and the snapshot's ID
     #[arg(value_name = "PLUGIN SNAPSHOT")]
-    words: Vec<String>,
+    positionals: Vec<String>,
     /// A secret for the plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     secret: Vec<String>,
@@ -76,7 +76,7 @@ impl Snapshot {
 }
 
 async fn create(args: Create, context: &Context) -> CommandResult {
-    let (volume_id, name) = match args.words.as_slice() {
+    let (volume_id, name) = match args.positionals.as_slice() {
         // CSI requires a name, and treats a repeated name as the same snapshot.
         [volume_id] => (volume_id, format!("{volume_id}-{}", text::now().0 / 1_000_000)),
         [volume_id, name] => (volume_id, name.clone()),
@@ -90,50 +90,50 @@ async fn create(args: Create, context: &Context) -> CommandResult {
     let snapshot = CSISnapshot {
         source_volume_id: volume_id.clone(),
         name,
-        parameters: super::key_values("parameter", &args.parameter)?.0,
-        secrets: super::key_values("secret", &args.secret)?,
+        parameters: super::parse_key_values("parameter", &args.parameter)?.0,
+        secrets: super::parse_key_values("secret", &args.secret)?,
         ..CSISnapshot::default()
     };
-    let created = context.client.create_csi_snapshot(snapshot).await;
-    println!("{}", table(&created.map_err(|error| Failure::request("snapshotting volume", &error))?.snapshots));
+    let result = context.client.create_csi_snapshot(snapshot).await;
+    println!("{}", format_table(&result.map_err(|error| Failure::request("snapshotting volume", &error))?.snapshots));
     Ok(0)
 }
 
 async fn delete(args: Delete, context: &Context) -> CommandResult {
-    let [plugin_id, id] = args.words.as_slice() else {
+    let [plugin_id, id] = args.positionals.as_slice() else {
         return Err(Failure::usage(
             "This command takes two arguments: <plugin id> <snapshot id>",
             "volume snapshot delete",
         ));
     };
-    let deleted = context.client.delete_csi_snapshot(plugin_id, id, &super::header_secrets(&args.secret)?).await;
-    deleted.map_err(|error| Failure::request("deleting snapshot", &error))?;
+    let result = context.client.delete_csi_snapshot(plugin_id, id, &super::header_secrets(&args.secret)?).await;
+    result.map_err(|error| Failure::request("deleting snapshot", &error))?;
     Ok(0)
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
     let secrets = super::header_secrets(&args.secret)?;
     let plugin = plugin::resolve(&args.plugin, context).await?;
-    let listed = context.client.csi_snapshots(&plugin.id, &secrets, &args.page.options()).await;
-    let listed = listed.map_err(|error| Failure::request("querying CSI snapshots", &error))?;
+    let response = context.client.csi_snapshots(&plugin.id, &secrets, &args.page.options()).await;
+    let response = response.map_err(|error| Failure::request("querying CSI snapshots", &error))?;
     println!(
         "{}",
-        if listed.snapshots.is_empty() { "No snapshots found".to_owned() } else { table(&listed.snapshots) }
+        if response.snapshots.is_empty() { "No snapshots found".to_owned() } else { format_table(&response.snapshots) }
     );
-    page::announce_next("volume snapshot list", &listed.next_token);
+    page::print_next_page_hint("volume snapshot list", &response.next_token);
     Ok(0)
 }
 
-fn table(snapshots: &[CSISnapshot]) -> String {
+fn format_table(snapshots: &[CSISnapshot]) -> String {
     let mut table = Table::new(&["Snapshot ID", "Volume ID", "Size", "Create Time", "Ready?"]);
     for snapshot in snapshots {
-        table.row([
+        table.add_row([
             &snapshot.id,
             or_none(&snapshot.external_source_volume_id),
-            &text::bytes(snapshot.size_bytes.unsigned_abs()),
-            &text::local(Time(snapshot.create_time.saturating_mul(1_000_000_000))),
+            &text::byte_size(snapshot.size_bytes.unsigned_abs()),
+            &text::local_time(Time(snapshot.create_time.saturating_mul(1_000_000_000))),
             &snapshot.is_ready.to_string(),
         ]);
     }
-    table.text()
+    table.render()
 }

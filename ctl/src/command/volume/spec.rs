@@ -33,129 +33,133 @@ pub enum Spec {
 /// Parses a file. What depends on the cluster, or on whether the volume is created or registered, is left to the servers.
 pub fn parse(name: &str, text: &str) -> Result<Spec, Failure> {
     let mut fields = Fields::parse_exact(name, text)?;
-    let spec = match fields.choice("type", &["csi", "host"])?.as_deref() {
-        Some("csi") => Spec::Csi(Box::new(csi(&mut fields)?)),
-        Some(_) => Spec::Host(Box::new(host(&mut fields)?)),
-        None => return Err(fields.missing("type", "set type = \"csi\" or type = \"host\"")),
+    let spec = match fields.take_choice("type", &["csi", "host"])?.as_deref() {
+        Some("csi") => Spec::Csi(Box::new(parse_csi_volume(&mut fields)?)),
+        Some(_) => Spec::Host(Box::new(parse_host_volume(&mut fields)?)),
+        None => return Err(fields.missing_key_failure("type", "set type = \"csi\" or type = \"host\"")),
     };
     fields.finish()?;
     Ok(spec)
 }
 
-fn text(fields: &mut Fields, key: &'static str) -> Result<String, Failure> {
-    Ok(fields.text(key)?.unwrap_or_default())
+fn text_or_default(fields: &mut Fields, key: &'static str) -> Result<String, Failure> {
+    Ok(fields.take_string(key)?.unwrap_or_default())
 }
 
-fn capacity(fields: &mut Fields, key: &'static str) -> Result<i64, Failure> {
-    Ok(fields.parsed(key, "a size such as \"10GiB\" or \"500MB\"", parse_capacity)?.unwrap_or_default())
+fn capacity_field(fields: &mut Fields, key: &'static str) -> Result<i64, Failure> {
+    Ok(fields.take_parsed(key, "a size such as \"10GiB\" or \"500MB\"", parse_capacity)?.unwrap_or_default())
 }
 
 /// Parses the access mode and the attachment mode of a block, which must have both or neither.
-fn modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(String, String)>, Failure> {
+fn parse_modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(String, String)>, Failure> {
     const HINT: &str = "access_mode and attachment_mode must be set together";
-    match (fields.choice("access_mode", access_modes)?, fields.choice("attachment_mode", ATTACHMENT_MODES)?) {
+    match (fields.take_choice("access_mode", access_modes)?, fields.take_choice("attachment_mode", ATTACHMENT_MODES)?) {
         (Some(access), Some(attachment)) => Ok(Some((access, attachment))),
         (None, None) => Ok(None),
-        (Some(_), None) => Err(fields.missing("attachment_mode", HINT)),
-        (None, Some(_)) => Err(fields.missing("access_mode", HINT)),
+        (Some(_), None) => Err(fields.missing_key_failure("attachment_mode", HINT)),
+        (None, Some(_)) => Err(fields.missing_key_failure("access_mode", HINT)),
     }
 }
 
 /// Parses the `capability` blocks. Files from before Nomad 1.1 have one pair of modes at the top level instead.
-fn capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
-    let mut all = Vec::from_iter(modes(fields, access_modes)?);
-    for mut block in fields.blocks("capability")? {
-        let pair = modes(&mut block, access_modes)?;
-        let pair =
-            pair.ok_or_else(|| block.missing("access_mode", "a capability needs access_mode and attachment_mode"))?;
+fn parse_capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
+    let mut pairs = Vec::from_iter(parse_modes(fields, access_modes)?);
+    for mut block in fields.take_blocks("capability")? {
+        let pair = parse_modes(&mut block, access_modes)?;
+        let pair = pair.ok_or_else(|| {
+            block.missing_key_failure("access_mode", "a capability needs access_mode and attachment_mode")
+        })?;
         block.finish()?;
-        if !all.contains(&pair) {
-            all.push(pair);
+        if !pairs.contains(&pair) {
+            pairs.push(pair);
         }
     }
-    Ok(all)
+    Ok(pairs)
 }
 
-fn csi(fields: &mut Fields) -> Result<CSIVolume, Failure> {
+fn parse_csi_volume(fields: &mut Fields) -> Result<CSIVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| CSIVolumeCapability { access_mode, attachment_mode };
     let duration = |text: &str| nomadd_model::Duration::parse(text).ok().filter(|span| span.0 >= 0);
     Ok(CSIVolume {
-        id: text(fields, "id")?,
-        name: text(fields, "name")?,
-        namespace: text(fields, "namespace")?,
-        plugin_id: text(fields, "plugin_id")?,
-        external_id: text(fields, "external_id")?,
-        snapshot_id: text(fields, "snapshot_id")?,
-        clone_id: text(fields, "clone_id")?,
-        requested_capacity_min: capacity(fields, "capacity_min")?,
-        requested_capacity_max: capacity(fields, "capacity_max")?,
-        requested_capabilities: capabilities(fields, CSI_ACCESS_MODES)?.into_iter().map(capability).collect(),
-        mount_options: fields.block("mount_options")?.map(mount_options).transpose()?,
-        requested_topologies: fields.block("topology_request")?.map(topology_request).transpose()?,
-        secrets: Redacted(fields.map("secrets")?.unwrap_or_default()),
-        parameters: fields.map("parameters")?.unwrap_or_default(),
-        context: fields.map("context")?.unwrap_or_default(),
+        id: text_or_default(fields, "id")?,
+        name: text_or_default(fields, "name")?,
+        namespace: text_or_default(fields, "namespace")?,
+        plugin_id: text_or_default(fields, "plugin_id")?,
+        external_id: text_or_default(fields, "external_id")?,
+        snapshot_id: text_or_default(fields, "snapshot_id")?,
+        clone_id: text_or_default(fields, "clone_id")?,
+        requested_capacity_min: capacity_field(fields, "capacity_min")?,
+        requested_capacity_max: capacity_field(fields, "capacity_max")?,
+        requested_capabilities: parse_capabilities(fields, CSI_ACCESS_MODES)?.into_iter().map(capability).collect(),
+        mount_options: fields.take_block("mount_options")?.map(parse_mount_options).transpose()?,
+        requested_topologies: fields.take_block("topology_request")?.map(parse_topology_request).transpose()?,
+        secrets: Redacted(fields.take_map("secrets")?.unwrap_or_default()),
+        parameters: fields.take_map("parameters")?.unwrap_or_default(),
+        context: fields.take_map("context")?.unwrap_or_default(),
         force_detach_after: fields
-            .parsed("force_detach_after", "a duration such as \"5m\"", duration)?
+            .take_parsed("force_detach_after", "a duration such as \"5m\"", duration)?
             .unwrap_or_default(),
         ..CSIVolume::default()
     })
 }
 
-fn mount_options(mut fields: Fields) -> Result<CSIMountOptions, Failure> {
-    let options = CSIMountOptions { fs_type: text(&mut fields, "fs_type")?, mount_flags: fields.texts("mount_flags")? };
+fn parse_mount_options(mut fields: Fields) -> Result<CSIMountOptions, Failure> {
+    let options = CSIMountOptions {
+        fs_type: text_or_default(&mut fields, "fs_type")?,
+        mount_flags: fields.take_strings("mount_flags")?,
+    };
     fields.finish()?;
     Ok(options)
 }
 
-fn topology_request(mut fields: Fields) -> Result<CSITopologyRequest, Failure> {
-    let required = topologies(&mut fields, "required")?;
-    let preferred = topologies(&mut fields, "preferred")?;
+fn parse_topology_request(mut fields: Fields) -> Result<CSITopologyRequest, Failure> {
+    let required = parse_topologies(&mut fields, "required")?;
+    let preferred = parse_topologies(&mut fields, "preferred")?;
     fields.finish()?;
     Ok(CSITopologyRequest { preferred, required })
 }
 
-fn topologies(fields: &mut Fields, key: &'static str) -> Result<Vec<CSITopology>, Failure> {
-    let mut all = Vec::new();
-    for mut list in fields.blocks(key)? {
-        for mut topology in list.blocks("topology")? {
-            all.push(CSITopology { segments: topology.map("segments")?.unwrap_or_default() });
+fn parse_topologies(fields: &mut Fields, key: &'static str) -> Result<Vec<CSITopology>, Failure> {
+    let mut parsed = Vec::new();
+    for mut list in fields.take_blocks(key)? {
+        for mut topology in list.take_blocks("topology")? {
+            parsed.push(CSITopology { segments: topology.take_map("segments")?.unwrap_or_default() });
             topology.finish()?;
         }
         list.finish()?;
     }
-    Ok(all)
+    Ok(parsed)
 }
 
-fn host(fields: &mut Fields) -> Result<HostVolume, Failure> {
+fn parse_host_volume(fields: &mut Fields) -> Result<HostVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| HostVolumeCapability { access_mode, attachment_mode };
     Ok(HostVolume {
-        id: text(fields, "id")?,
-        name: text(fields, "name")?,
-        namespace: text(fields, "namespace")?,
-        plugin_id: text(fields, "plugin_id")?,
-        node_id: text(fields, "node_id")?,
-        node_pool: text(fields, "node_pool")?,
-        host_path: text(fields, "host_path")?,
-        capacity_bytes: capacity(fields, "capacity")?,
-        requested_capacity_min_bytes: capacity(fields, "capacity_min")?,
-        requested_capacity_max_bytes: capacity(fields, "capacity_max")?,
-        requested_capabilities: capabilities(fields, HOST_ACCESS_MODES)?.into_iter().map(capability).collect(),
-        constraints: fields.blocks("constraint")?.into_iter().map(constraint).collect::<Result<_, _>>()?,
-        parameters: fields.map("parameters")?.unwrap_or_default(),
+        id: text_or_default(fields, "id")?,
+        name: text_or_default(fields, "name")?,
+        namespace: text_or_default(fields, "namespace")?,
+        plugin_id: text_or_default(fields, "plugin_id")?,
+        node_id: text_or_default(fields, "node_id")?,
+        node_pool: text_or_default(fields, "node_pool")?,
+        host_path: text_or_default(fields, "host_path")?,
+        capacity_bytes: capacity_field(fields, "capacity")?,
+        requested_capacity_min_bytes: capacity_field(fields, "capacity_min")?,
+        requested_capacity_max_bytes: capacity_field(fields, "capacity_max")?,
+        requested_capabilities: parse_capabilities(fields, HOST_ACCESS_MODES)?.into_iter().map(capability).collect(),
+        constraints: fields.take_blocks("constraint")?.into_iter().map(parse_constraint).collect::<Result<_, _>>()?,
+        parameters: fields.take_map("parameters")?.unwrap_or_default(),
         ..HostVolume::default()
     })
 }
 
-fn constraint(mut fields: Fields) -> Result<Constraint, Failure> {
+fn parse_constraint(mut fields: Fields) -> Result<Constraint, Failure> {
     let mut constraint = Constraint {
-        l_target: text(&mut fields, "attribute")?,
-        r_target: fields.scalar("value")?.unwrap_or_default(),
-        operand: fields.text("operator")?.unwrap_or_else(|| "=".to_owned()),
+        l_target: text_or_default(&mut fields, "attribute")?,
+        r_target: fields.take_scalar("value")?.unwrap_or_default(),
+        operand: fields.take_string("operator")?.unwrap_or_else(|| "=".to_owned()),
     };
     // As in job files, `regexp = "x"` is short for that operator with that value.
     for operator in ["regexp", "semver", "set_contains", "set_contains_any", "version"] {
-        if let Some(value) = fields.text(operator)? {
+        if let Some(value) = fields.take_string(operator)? {
             (constraint.operand, constraint.r_target) = (operator.to_owned(), value);
         }
     }

@@ -44,14 +44,14 @@ pub async fn show_by_id(kind: Kind, id: &str, verbose: bool, output: Output, con
 
 /// Runs the command.
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    match arguments::optional(&args.id, "<id>", "volume status")? {
+    match arguments::at_most_one(&args.id, "<id>", "volume status")? {
         Some(prefix) => show_one(&args, prefix, context).await?,
         None => list(&args, context).await?,
     }
     Ok(0)
 }
 
-fn failed(error: ApiError) -> Failure {
+fn to_failure(error: ApiError) -> Failure {
     Failure::request("querying volumes", &error)
 }
 
@@ -71,19 +71,22 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> Result<(), Fa
     let options = details::Options { short: args.short, verbose: args.verbose };
     match kind {
         Kind::Csi => {
-            let found = lookup::one_csi(csi, prefix)?;
-            let volume =
-                find::with_namespace(context, &found.namespace).client.csi_volume(&found.id).await.map_err(failed)?;
+            let found = lookup::select_csi_volume(csi, prefix)?;
+            let volume = find::with_namespace(context, &found.namespace)
+                .client
+                .csi_volume(&found.id)
+                .await
+                .map_err(to_failure)?;
             if !args.output.print(&volume)? {
-                println!("{}", details::csi(&volume, options, context));
+                println!("{}", details::format_csi_volume(&volume, options, context));
             }
         }
         Kind::Host => {
-            let found = lookup::one_host(host, prefix)?;
+            let found = lookup::select_host_volume(host, prefix)?;
             let response = find::with_namespace(context, &found.namespace).client.host_volume(&found.id, 0).await;
-            let volume = response.map_err(failed)?.value;
+            let volume = response.map_err(to_failure)?.value;
             if !args.output.print(&volume)? {
-                println!("{}", details::host(&volume, options, context));
+                println!("{}", details::format_host_volume(&volume, options, context));
             }
         }
     }
@@ -91,27 +94,27 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> Result<(), Fa
 }
 
 async fn list(args: &Args, context: &Context) -> Result<(), Failure> {
-    let length = IdLength::of(args.verbose);
+    let id_length = IdLength::from_verbose(args.verbose);
     let node_id = match &args.node {
-        Some(prefix) => find::node(context, prefix, length, "querying node", "prefix").await?.id.to_string(),
+        Some(prefix) => find::node(context, prefix, id_length, "querying node", "prefix").await?.id.to_string(),
         None => String::new(),
     };
     let kind = match (args.kind, &args.node_pool) {
         (Some(Kind::Csi), Some(_)) => return Err(Failure::new("-node-pool is for host volumes")),
         (_, Some(_)) => Some(Kind::Host),
         // One JSON document can hold only one kind, and scripts from before host volumes expect CSI.
-        (None, None) if args.output.is_raw() => Some(Kind::Csi),
+        (None, None) if args.output.is_machine_readable() => Some(Kind::Csi),
         (kind, None) => kind,
     };
     if kind != Some(Kind::Csi) {
         let pool = args.node_pool.as_deref().unwrap_or_default();
-        let mut volumes = context.client.host_volumes(&node_id, pool).await.map_err(failed)?;
+        let mut volumes = context.client.host_volumes(&node_id, pool).await.map_err(to_failure)?;
         volumes.sort_by(|a, b| a.id.cmp(&b.id));
         if !args.output.print(&volumes)? {
             println!("{}", context.bold("Dynamic Host Volumes"));
             match volumes.is_empty() {
                 true => eprintln!("No dynamic host volumes"),
-                false => println!("{}", lookup::host_table(&volumes, length)),
+                false => println!("{}", lookup::host_table(&volumes, id_length)),
             }
         }
     }
@@ -119,7 +122,7 @@ async fn list(args: &Args, context: &Context) -> Result<(), Failure> {
         println!();
     }
     if kind != Some(Kind::Host) {
-        let mut volumes = context.client.csi_volumes("", &node_id).await.map_err(failed)?;
+        let mut volumes = context.client.csi_volumes("", &node_id).await.map_err(to_failure)?;
         volumes.sort_by(|a, b| a.id.cmp(&b.id));
         if !args.output.print(&volumes)? {
             print_csi(&volumes, args.verbose, context).await?;
@@ -137,7 +140,7 @@ async fn print_csi(volumes: &[CSIVolumeListStub], verbose: bool, context: &Conte
     if !verbose {
         return Ok(());
     }
-    for plugin in context.client.csi_plugins().await.map_err(failed)? {
+    for plugin in context.client.csi_plugins().await.map_err(to_failure)? {
         if plugin.controllers_healthy == 0 {
             continue;
         }
@@ -160,11 +163,16 @@ async fn external_volumes_table(plugin_id: &str, context: &Context) -> Result<St
         let page = context.client.external_csi_volumes(plugin_id, &options).await?;
         for volume in &page.volumes {
             let condition = if volume.is_abnormal { format!("Abnormal ({})", volume.status) } else { "OK".to_owned() };
-            let size = text::bytes(volume.capacity_bytes.unsigned_abs());
-            table.row([&volume.external_id, &size, &condition, or_none(&volume.published_external_node_ids.join(","))]);
+            let size = text::byte_size(volume.capacity_bytes.unsigned_abs());
+            table.add_row([
+                &volume.external_id,
+                &size,
+                &condition,
+                or_none(&volume.published_external_node_ids.join(",")),
+            ]);
         }
         if page.next_token.is_empty() || page.next_token == options.next_token {
-            return Ok(table.text());
+            return Ok(table.render());
         }
         options.next_token = page.next_token;
     }

@@ -7,26 +7,26 @@ use nomadd_model::{Affinity, Job, Node};
 use nomadd_scheduler::ask::Rule;
 
 /// How many distinct comparisons are tried against every node's value.
-const MAX_TRIED_ON_NODES: usize = 16;
+const MAX_NODE_COMPARISONS: usize = 16;
 const ORDER_OPERATORS: [&str; 4] = ["<", "<=", ">", ">="];
 
 /// The attribute, operator and value.
 type Comparison<'a> = (&'a str, &'a str, &'a str);
 
 pub(super) fn check(job: &Job, nodes: &[&Node]) -> Vec<String> {
-    let mut all: BTreeSet<Comparison<'_>> = comparisons(&job.constraints, &job.affinities).collect();
+    let mut distinct: BTreeSet<Comparison<'_>> = comparisons(&job.constraints, &job.affinities).collect();
     for group in &job.task_groups {
-        all.extend(comparisons(&group.constraints, &group.affinities));
-        all.extend(group.tasks.iter().flat_map(|task| comparisons(&task.constraints, &task.affinities)));
+        distinct.extend(comparisons(&group.constraints, &group.affinities));
+        distinct.extend(group.tasks.iter().flat_map(|task| comparisons(&task.constraints, &task.affinities)));
     }
     let mut warnings = Vec::new();
-    let mut tried = 0;
-    for comparison @ (left, operator, right) in all {
-        let mut problem = as_written(comparison).map(str::to_owned);
+    let mut node_comparisons = 0;
+    for comparison @ (left, operator, right) in distinct {
+        let mut problem = static_problem(comparison).map(str::to_owned);
         let parses_value = ORDER_OPERATORS.contains(&operator) || matches!(operator, "version" | "semver");
-        if problem.is_none() && parses_value && tried < MAX_TRIED_ON_NODES {
-            tried += 1;
-            problem = on_nodes(&Rule::new(left, operator, right), nodes);
+        if problem.is_none() && parses_value && node_comparisons < MAX_NODE_COMPARISONS {
+            node_comparisons += 1;
+            problem = problem_on_nodes(&Rule::new(left, operator, right), nodes);
         }
         warnings.extend(problem.map(|problem| format!("`{left} {operator} {right}`: {problem}")));
     }
@@ -41,13 +41,13 @@ pub(super) fn check(job: &Job, nodes: &[&Node]) -> Vec<String> {
 }
 
 fn comparisons<'a>(constraints: &'a [Constraint], affinities: &'a [Affinity]) -> impl Iterator<Item = Comparison<'a>> {
-    let constraints = constraints.iter().map(|each| (&*each.l_target, &*each.operand, &*each.r_target));
-    let all = constraints.chain(affinities.iter().map(|each| (&*each.l_target, &*each.operand, &*each.r_target)));
-    all.filter(|(left, operator, _)| !left.is_empty() && *operator != "distinct_hosts")
+    let constraints = constraints.iter().map(|item| (&*item.l_target, &*item.operand, &*item.r_target));
+    let combined = constraints.chain(affinities.iter().map(|item| (&*item.l_target, &*item.operand, &*item.r_target)));
+    combined.filter(|(left, operator, _)| !left.is_empty() && *operator != "distinct_hosts")
 }
 
 /// Returns a problem that is detectable without node attributes.
-fn as_written((left, operator, right): Comparison<'_>) -> Option<&'static str> {
+fn static_problem((left, operator, right): Comparison<'_>) -> Option<&'static str> {
     let is_reference = |text: &str| text.starts_with("${") && text.find('}') == Some(text.len() - 1);
     let is_dotted_version =
         |text: &str| text.split('.').count() > 2 && text.split('.').all(|part| part.parse::<u64>().is_ok());
@@ -65,10 +65,10 @@ fn as_written((left, operator, right): Comparison<'_>) -> Option<&'static str> {
 }
 
 /// Names the first node whose value the rule cannot compare.
-fn on_nodes(rule: &Rule, nodes: &[&Node]) -> Option<String> {
+fn problem_on_nodes(rule: &Rule, nodes: &[&Node]) -> Option<String> {
     nodes.iter().find_map(|node| {
         let (left, right) = (rule.left.resolve(node, "")?, rule.right.resolve(node, "")?);
-        let cause = rule.test.incomparable(left, right)?;
+        let cause = rule.predicate.incomparable_reason(left, right)?;
         Some(format!("on node {} the value {left:?} {cause}", node.name))
     })
 }

@@ -10,13 +10,13 @@ const DEFAULT_DISK_MB: i64 = 300;
 const DEFAULT_LOGS: LogConfig = LogConfig { disabled: false, max_file_size_mb: 10, max_files: 10 };
 
 pub(super) fn check(job: &Job, nodes: &[&Node]) -> Vec<String> {
-    let mut warnings: Vec<String> = job.task_groups.iter().filter_map(log_storage).collect();
-    warnings.extend(kill_timeouts(job, nodes));
+    let mut warnings: Vec<String> = job.task_groups.iter().filter_map(log_storage_warning).collect();
+    warnings.extend(kill_timeout_warnings(job, nodes));
     warnings
 }
 
 /// Validation counts one stream of one task, as Nomad does. This counts stdout and stderr of all tasks.
-fn log_storage(group: &TaskGroup) -> Option<String> {
+fn log_storage_warning(group: &TaskGroup) -> Option<String> {
     let disk = group.ephemeral_disk.size_mb;
     let logs = || group.tasks.iter().map(|task| &task.log_config).filter(|logs| !logs.disabled);
     if disk >= DEFAULT_DISK_MB && logs().all(|logs| *logs == DEFAULT_LOGS) {
@@ -32,7 +32,7 @@ fn log_storage(group: &TaskGroup) -> Option<String> {
     })
 }
 
-fn kill_timeouts(job: &Job, nodes: &[&Node]) -> Vec<String> {
+fn kill_timeout_warnings(job: &Job, nodes: &[&Node]) -> Vec<String> {
     let mut nodes_by_limit: BTreeMap<Duration, usize> = BTreeMap::new();
     for node in nodes.iter().filter(|node| nomadd_scheduler::feasible::is_in_scope(job, node)) {
         let limit = node.attributes.get(MAX_KILL_TIMEOUT_ATTRIBUTE).and_then(|text| Duration::parse(text).ok());
@@ -42,10 +42,10 @@ fn kill_timeouts(job: &Job, nodes: &[&Node]) -> Vec<String> {
     let mut warnings = Vec::new();
     for group in &job.task_groups {
         for task in group.tasks.iter().filter(|task| task.kill_timeout > lowest) {
-            let capping: usize = nodes_by_limit.range(..task.kill_timeout).map(|(_, count)| count).sum();
-            let scope = match capping {
+            let capping_nodes: usize = nodes_by_limit.range(..task.kill_timeout).map(|(_, count)| count).sum();
+            let scope = match capping_nodes {
                 0 => "by default".to_owned(),
-                _ => format!("on {capping} of {} nodes", nodes_by_limit.values().sum::<usize>()),
+                _ => format!("on {capping_nodes} of {} nodes", nodes_by_limit.values().sum::<usize>()),
             };
             warnings.push(format!(
                 "group {:?}, task {:?}: kill_timeout {} is capped {scope}, to as little as {lowest}; raise client.max_kill_timeout in the agent's configuration",

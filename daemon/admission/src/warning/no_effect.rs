@@ -9,9 +9,9 @@ const DEFAULT_VAULT_SIGNAL: &str = "SIGHUP";
 
 /// A list of warnings of the form "KEY has no effect: REASON".
 #[derive(Default)]
-struct Unused(Vec<String>);
+struct NoEffectWarnings(Vec<String>);
 
-impl Unused {
+impl NoEffectWarnings {
     fn push_if(&mut self, is_set: bool, key: &str, reason: &str) {
         if is_set {
             self.0.push(format!("{key} has no effect: {reason}"));
@@ -19,10 +19,10 @@ impl Unused {
     }
 }
 
-pub(super) fn of_job(job: &Job) -> Vec<String> {
-    let mut unused = Unused::default();
+pub(super) fn job_warnings(job: &Job) -> Vec<String> {
+    let mut warnings = NoEffectWarnings::default();
     let groups = || job.task_groups.iter();
-    unused.push_if(
+    warnings.push_if(
         groups().filter_map(|group| group.update.as_ref()).any(|update| update.stagger != DEFAULT_STAGGER),
         "stagger in the update block",
         "max_parallel and min_healthy_time set the pace of an update",
@@ -32,35 +32,35 @@ pub(super) fn of_job(job: &Job) -> Vec<String> {
         let has_affinity = |group: &TaskGroup| {
             !group.affinities.is_empty() || group.tasks.iter().any(|task| !task.affinities.is_empty())
         };
-        unused.push_if(!job.affinities.is_empty() || groups().any(has_affinity), "affinity", reason);
-        unused.push_if(!job.spreads.is_empty() || groups().any(|group| !group.spreads.is_empty()), "spread", reason);
-        unused.push_if(groups().any(|group| group.count > 1), "a count above 1", reason);
+        warnings.push_if(!job.affinities.is_empty() || groups().any(has_affinity), "affinity", reason);
+        warnings.push_if(!job.spreads.is_empty() || groups().any(|group| !group.spreads.is_empty()), "spread", reason);
+        warnings.push_if(groups().any(|group| group.count > 1), "a count above 1", reason);
     }
     if job.id.contains(char::is_control) {
         let id = job.id.as_str();
-        unused.0.push(format!("job ID {id:?} contains a control character, which makes it hard to use in commands"));
+        warnings.0.push(format!("job ID {id:?} contains a control character, which makes it hard to use in commands"));
     }
-    unused.0
+    warnings.0
 }
 
-pub(super) fn of_group(group: &TaskGroup) -> Vec<String> {
-    let mut unused = Unused::default();
+pub(super) fn group_warnings(group: &TaskGroup) -> Vec<String> {
+    let mut warnings = NoEffectWarnings::default();
     for (is_set, key) in [
         (group.max_client_disconnect.is_some(), "max_client_disconnect"),
         (group.stop_after_client_disconnect.is_some(), "stop_after_client_disconnect"),
         (group.prevent_reschedule_on_lost, "prevent_reschedule_on_lost"),
     ] {
-        unused.push_if(is_set && group.disconnect.is_some(), key, "the group's disconnect block overrides it");
+        warnings.push_if(is_set && group.disconnect.is_some(), key, "the group's disconnect block overrides it");
     }
-    networks(&mut unused, &group.networks);
+    check_networks(&mut warnings, &group.networks);
     for network in &group.networks {
         let mode = network.mode.as_str();
-        unused.push_if(
+        warnings.push_if(
             is_host_mode(network) && !network.hostname.is_empty(),
             "hostname of a network of mode \"host\"",
             "its tasks use the host's name",
         );
-        unused.push_if(
+        warnings.push_if(
             matches!(mode, "" | "host" | "none") && network.cni.is_some(),
             "cni of a network of mode \"host\" or \"none\"",
             "no CNI plugin sets it up",
@@ -70,34 +70,34 @@ pub(super) fn of_group(group: &TaskGroup) -> Vec<String> {
         |network: &NetworkResource| network.dns.is_some() || (!network.hostname.is_empty() && !is_host_mode(network));
     if group.networks.iter().any(sets_names) {
         for task in group.tasks.iter().filter(|task| task.driver == "raw_exec") {
-            unused.0.push(format!(
+            warnings.0.push(format!(
                 "dns and hostname of the network have no effect on task {:?}: raw_exec sees the files and the name of the host",
                 task.name
             ));
         }
     }
-    for each in group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)) {
-        service(&mut unused, each);
+    for group_service in group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)) {
+        check_service(&mut warnings, group_service);
     }
-    unused.0
+    warnings.0
 }
 
-pub(super) fn of_task(job: &Job, task: &Task) -> Vec<String> {
-    let mut unused = Unused::default();
-    unused.push_if(
+pub(super) fn task_warnings(job: &Job, task: &Task) -> Vec<String> {
+    let mut warnings = NoEffectWarnings::default();
+    warnings.push_if(
         task.resources.disk_mb > 0,
         "disk in a task's resources",
         "set size in the group's ephemeral_disk block",
     );
-    networks(&mut unused, &task.resources.networks);
-    unused.push_if(!task.kind.is_empty(), "kind", "it marks Consul Connect proxies, which are not supported");
-    unused.push_if(
+    check_networks(&mut warnings, &task.resources.networks);
+    warnings.push_if(!task.kind.is_empty(), "kind", "it marks Consul Connect proxies, which are not supported");
+    warnings.push_if(
         task.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.sidecar && lifecycle.hook == "poststop"),
         "sidecar in the lifecycle block",
         "a poststop task runs once, after the main tasks",
     );
     let takes_payload = job.parameterized_job.as_ref().is_some_and(|config| config.payload != "forbidden");
-    unused.push_if(
+    warnings.push_if(
         task.dispatch_payload.is_some() && !takes_payload,
         "dispatch_payload",
         "the job has no parameterized block that allows a payload",
@@ -107,7 +107,7 @@ pub(super) fn of_task(job: &Job, task: &Task) -> Vec<String> {
             (!template.change_signal.is_empty(), "change_signal", "signal"),
             (template.change_script.is_some(), "change_script", "script"),
         ] {
-            unused.push_if(
+            warnings.push_if(
                 is_set && template.change_mode != mode,
                 &format!("{key} of the template for {:?}", template.dest_path),
                 &format!("set change_mode = {mode:?}"),
@@ -115,35 +115,35 @@ pub(super) fn of_task(job: &Job, task: &Task) -> Vec<String> {
         }
     }
     if let Some(vault) = &task.vault {
-        unused.push_if(
+        warnings.push_if(
             !matches!(vault.change_signal.as_str(), "" | DEFAULT_VAULT_SIGNAL) && vault.change_mode != "signal",
             "change_signal in the vault block",
             "set change_mode = \"signal\"",
         );
     }
     let propagates = |mode: &str| !matches!(mode, "" | "private");
-    unused.push_if(
+    warnings.push_if(
         task.driver == "qemu" && task.volume_mounts.iter().any(|mount| propagates(&mount.propagation_mode)),
         "propagation_mode in a volume_mount",
         "a virtual machine shares no mounts with its host",
     );
     if has_log_driver_options(&task.config) {
-        unused.0.push(
+        warnings.0.push(
             "logging.config has no effect here: the task's logs block sets the size and number of its log files".into(),
         );
     }
-    unused.0
+    warnings.0
 }
 
 fn is_host_mode(network: &NetworkResource) -> bool {
     matches!(network.mode.as_str(), "" | "host")
 }
 
-fn networks(unused: &mut Unused, networks: &[NetworkResource]) {
-    unused.push_if(networks.len() > 1, "a second network block", "only the first is used; put all ports in that one");
+fn check_networks(warnings: &mut NoEffectWarnings, networks: &[NetworkResource]) {
+    warnings.push_if(networks.len() > 1, "a second network block", "only the first is used; put all ports in that one");
     let Some(NetworkResource { cidr, device, ip, .. }) = networks.first() else { return };
     for (value, key) in [(cidr, "cidr"), (device, "device"), (ip, "ip")] {
-        unused.push_if(
+        warnings.push_if(
             !value.is_empty(),
             &format!("{key} in the network block"),
             "select an address with host_network in a port block",
@@ -151,7 +151,7 @@ fn networks(unused: &mut Unused, networks: &[NetworkResource]) {
     }
 }
 
-fn service(unused: &mut Unused, service: &Service) {
+fn check_service(warnings: &mut NoEffectWarnings, service: &Service) {
     let not_stored = "the built-in registry does not store it";
     let has_notes = service.checks.iter().any(|check| !check.notes.is_empty());
     let overrides_address = !service.address.is_empty() && !matches!(service.address_mode.as_str(), "" | "auto");
@@ -161,14 +161,14 @@ fn service(unused: &mut Unused, service: &Service) {
         (has_notes, "notes in a check", not_stored),
         (overrides_address, "address", "it is advertised only with address_mode = \"auto\""),
     ] {
-        unused.push_if(is_set, &format!("{key} of service {:?}", service.name), reason);
+        warnings.push_if(is_set, &format!("{key} of service {:?}", service.name), reason);
     }
     for check in &service.checks {
         if ["${NOMAD_", "${node.", "${attr.", "${meta."].iter().any(|start| check.body.contains(start)) {
-            unused.0.push(format!("body in a check of service {:?} is sent without interpolation", service.name));
+            warnings.0.push(format!("body in a check of service {:?} is sent without interpolation", service.name));
         }
         for (key, reason) in unused_check_keys(check, service) {
-            unused.push_if(true, &format!("{key} in a {} check of service {:?}", check.kind, service.name), reason);
+            warnings.push_if(true, &format!("{key} in a {} check of service {:?}", check.kind, service.name), reason);
         }
     }
 }

@@ -10,7 +10,7 @@ use nomadd_scheduler::target::Target;
 
 mod fields;
 
-use fields::{Field, Kind};
+use fields::{Field, FieldKind};
 
 /// How many distinct attributes and metadata keys are looked up on every node.
 const MAX_NODE_LOOKUPS: usize = 64;
@@ -64,20 +64,20 @@ const PORT_PREFIXES: [&str; 10] = [
 const USUAL_HOST_VARIABLES: [&str; 7] = ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TMPDIR"];
 
 pub(super) fn check(job: &Job, nodes: &[&Node]) -> Vec<String> {
-    let mut checker = Checker { nodes, on_nodes: BTreeMap::new(), warnings: Vec::new() };
-    let dispatched = job.parameterized_job.iter().flat_map(|config| [&config.meta_required, &config.meta_optional]);
-    let job_meta = meta_names(job.meta.keys().chain(dispatched.flatten().flatten()));
+    let mut checker = Checker { nodes, node_lookups: BTreeMap::new(), warnings: Vec::new() };
+    let dispatch_meta = job.parameterized_job.iter().flat_map(|config| [&config.meta_required, &config.meta_optional]);
+    let job_meta = meta_names(job.meta.keys().chain(dispatch_meta.flatten().flatten()));
     for group in &job.task_groups {
         let (group_meta, ports) = (meta_names(group.meta.keys()), port_names(group));
         let scope =
             Scope { task: None, meta: [&job_meta, &group_meta, &group_meta], ports: &ports, renders_env: false };
-        checker.check(&format!("group {:?}", group.name), &scope, &fields::of_group(group));
+        checker.check(&format!("group {:?}", group.name), &scope, &fields::group_fields(group));
         for task in &group.tasks {
             let renders_env = task.templates.iter().any(|template| template.envvars);
             let task_meta = meta_names(task.meta.keys());
             let scope =
                 Scope { task: Some(task), meta: [&job_meta, &group_meta, &task_meta], ports: &ports, renders_env };
-            checker.check(&format!("group {:?}, task {:?}", group.name, task.name), &scope, &fields::of_task(task));
+            checker.check(&format!("group {:?}, task {:?}", group.name, task.name), &scope, &fields::task_fields(task));
         }
     }
     checker.warnings
@@ -95,7 +95,7 @@ struct Scope<'a> {
 struct Checker<'a> {
     nodes: &'a [&'a Node],
     /// Whether some node has the attribute or metadata key.
-    on_nodes: BTreeMap<String, bool>,
+    node_lookups: BTreeMap<String, bool>,
     warnings: Vec<String>,
 }
 
@@ -103,12 +103,12 @@ impl Checker<'_> {
     fn check(&mut self, owner: &str, scope: &Scope<'_>, fields: &[Field<'_>]) {
         let mut seen = BTreeSet::new();
         for field in fields {
-            for name in references(field) {
+            for name in reference_names(field) {
                 if self.warnings.len() == MAX_WARNINGS {
                     return;
                 }
                 if seen.insert((field.key, name))
-                    && let Some(cause) = self.unresolved(scope, field.kind, name)
+                    && let Some(cause) = self.unresolved_cause(scope, field.kind, name)
                 {
                     self.warnings.push(format!("{owner}: ${{{name}}} in {} will stay unresolved: {cause}", field.key));
                 }
@@ -117,12 +117,12 @@ impl Checker<'_> {
     }
 
     /// Why a reference will not be resolved; `None` if it will or may be.
-    fn unresolved(&mut self, scope: &Scope<'_>, kind: Kind, name: &str) -> Option<String> {
+    fn unresolved_cause(&mut self, scope: &Scope<'_>, kind: FieldKind, name: &str) -> Option<String> {
         match name.split_once('.') {
             Some(("node", _)) => {
                 (!NODE_NAMES.contains(&name)).then(|| format!("a node has only {}", NODE_NAMES.join(", ")))
             }
-            Some(("attr" | "meta", _)) if self.may_be_on_a_node(name) => None,
+            Some(("attr" | "meta", _)) if self.may_resolve_on_a_node(name) => None,
             Some(("meta", key)) if scope.has_meta(key) => {
                 Some(format!("that names node metadata; the job's own is ${{NOMAD_META_{key}}}"))
             }
@@ -137,16 +137,16 @@ impl Checker<'_> {
         }
     }
 
-    fn may_be_on_a_node(&mut self, name: &str) -> bool {
-        if let Some(known) = self.on_nodes.get(name) {
-            return *known;
+    fn may_resolve_on_a_node(&mut self, name: &str) -> bool {
+        if let Some(cached) = self.node_lookups.get(name) {
+            return *cached;
         }
-        if self.nodes.is_empty() || self.on_nodes.len() == MAX_NODE_LOOKUPS {
+        if self.nodes.is_empty() || self.node_lookups.len() == MAX_NODE_LOOKUPS {
             return true;
         }
         let target = Target::parse(&format!("${{{name}}}"));
         let found = self.nodes.iter().any(|node| target.resolve(node, "").is_some());
-        self.on_nodes.insert(name.to_owned(), found);
+        self.node_lookups.insert(name.to_owned(), found);
         found
     }
 }
@@ -156,26 +156,26 @@ impl Scope<'_> {
         self.meta.iter().any(|names| names.contains(&normalize(key)))
     }
 
-    fn unresolved_variable(&self, kind: Kind, name: &str) -> Option<String> {
+    fn unresolved_variable(&self, kind: FieldKind, name: &str) -> Option<String> {
         let is_in_env = self.task.is_some_and(|task| task.env.contains_key(name));
         let renders_env = self.renders_env;
         // The `env` block is resolved before its own variables, and those of templates, are set.
-        if kind != Kind::Env && (is_in_env || renders_env) {
+        if kind != FieldKind::Env && (is_in_env || renders_env) {
             return None;
         }
         if let Some(builtin) = name.strip_prefix("NOMAD_").filter(|_| !is_in_env) {
             return self.unresolved_builtin(builtin);
         }
-        let inherits = self.task.is_some_and(|task| !CONTAINER_DRIVERS.contains(&task.driver.as_str()));
+        let inherits_host_env = self.task.is_some_and(|task| !CONTAINER_DRIVERS.contains(&task.driver.as_str()));
         let is_from_vault = name.starts_with("VAULT_") && self.task.is_some_and(|task| task.vault.is_some());
-        let is_for_task = matches!(kind, Kind::ShellScript | Kind::PassedOn);
-        if is_for_task || is_from_vault || inherits && USUAL_HOST_VARIABLES.contains(&name) {
+        let is_for_task = matches!(kind, FieldKind::ShellScript | FieldKind::PassThrough);
+        if is_for_task || is_from_vault || inherits_host_env && USUAL_HOST_VARIABLES.contains(&name) {
             return None;
         }
         let cause = match kind {
-            Kind::Env if is_in_env => "an env block cannot refer to its own variables",
-            Kind::Env if renders_env => "an env block cannot refer to variables that a template sets",
-            _ if inherits => {
+            FieldKind::Env if is_in_env => "an env block cannot refer to its own variables",
+            FieldKind::Env if renders_env => "an env block cannot refer to variables that a template sets",
+            _ if inherits_host_env => {
                 "the job does not define it, so only an agent that has it in its own environment resolves it"
             }
             _ => "the job does not define it",
@@ -208,8 +208,8 @@ impl Scope<'_> {
 }
 
 /// The names in a field's references. Shell and regex syntax such as `${A:-b}` or `${1}` is meant for the task, and is skipped.
-fn references<'a>(field: &Field<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (text, has_escapes) = (field.text, matches!(field.kind, Kind::Config | Kind::ShellScript));
+fn reference_names<'a>(field: &Field<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+    let (text, has_escapes) = (field.text, matches!(field.kind, FieldKind::Config | FieldKind::ShellScript));
     text.match_indices("${").filter_map(move |(start, _)| {
         let (before, reference) = text.split_at(start);
         let inner = reference.strip_prefix("${")?.trim_start();

@@ -8,19 +8,20 @@ mod warnings;
 use std::path::Path;
 
 use nomadd_admission::{
-    AdmissionContext, AdmissionError, Admitted, Drivers, Limits, NoDrivers, ScopeLookup, admit, warning_text,
+    AdmissionContext, AdmissionError, AdmittedJob, DriverValidator, Limits, NoopDriverValidator, ScopeLookup, admit,
+    warning_text,
 };
 use nomadd_model::{Job, Namespace, Node, NodePool, SchedulerConfiguration, Time, spec};
 use serde_json::{Value, json};
 
-struct Cluster {
+struct FakeCluster {
     namespaces: Vec<Namespace>,
     pools: Vec<NodePool>,
     nodes: Vec<Node>,
     scheduler: SchedulerConfiguration,
 }
 
-impl ScopeLookup for Cluster {
+impl ScopeLookup for FakeCluster {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.namespaces.iter().find(|namespace| namespace.name == name)
     }
@@ -32,9 +33,9 @@ impl ScopeLookup for Cluster {
     }
 }
 
-fn cluster() -> Cluster {
+fn fake_cluster() -> FakeCluster {
     let namespace = |value: Value| serde_json::from_value(value).unwrap();
-    Cluster {
+    FakeCluster {
         namespaces: vec![
             namespace(json!({"Name": "default"})),
             namespace(json!({"Name": "team-b", "Capabilities": {"DisabledTaskDrivers": ["docker"]},
@@ -47,11 +48,11 @@ fn cluster() -> Cluster {
 }
 
 fn admit_in(
-    cluster: &Cluster,
-    drivers: &dyn Drivers,
+    cluster: &FakeCluster,
+    drivers: &dyn DriverValidator,
     existing: Option<&Job>,
     job: &Value,
-) -> Result<Admitted, AdmissionError> {
+) -> Result<AdmittedJob, AdmissionError> {
     let submitted: spec::Job = serde_json::from_value(job.clone()).unwrap();
     admit(
         submitted,
@@ -68,15 +69,15 @@ fn admit_in(
     )
 }
 
-fn admitted(job: &Value) -> Result<Admitted, AdmissionError> {
-    admit_in(&cluster(), &NoDrivers, None, job)
+fn try_admit(job: &Value) -> Result<AdmittedJob, AdmissionError> {
+    admit_in(&fake_cluster(), &NoopDriverValidator, None, job)
 }
 
-fn error(job: &Value) -> String {
-    admitted(job).unwrap_err().to_string()
+fn admission_error(job: &Value) -> String {
+    try_admit(job).unwrap_err().to_string()
 }
 
-fn exchange(path: &str) -> Option<(Value, String)> {
+fn recorded_exchange(path: &str) -> Option<(Value, String)> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/peer/http").join(path);
     let Ok(text) = std::fs::read_to_string(&file) else {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "required when CI=true: {}", file.display());
@@ -89,39 +90,43 @@ fn exchange(path: &str) -> Option<(Value, String)> {
 }
 
 #[test]
-fn recorded_refusals_have_the_recorded_texts() {
+fn rejection_messages_match_nomads_responses() {
     for path in ["jobs/register-invalid.http", "plan/plan-type-change.http"] {
-        let Some((request, response)) = exchange(path) else { return };
+        let Some((request, response)) = recorded_exchange(path) else { return };
         let mut job = request["Job"].clone();
         // Remove the recorded job's template, which is validated separately here and would add an error.
         if let Some(task) = job.pointer_mut("/TaskGroups/0/Tasks/0") {
             task["Templates"] = Value::Null;
         }
-        assert_eq!(error(&job), response, "{path}");
+        assert_eq!(admission_error(&job), response, "{path}");
     }
-    let Some((request, response)) = exchange("jobs/validate-invalid.http") else { return };
+    let Some((request, response)) = recorded_exchange("jobs/validate-invalid.http") else { return };
     let response: Value = serde_json::from_str(&response).unwrap();
-    let refused = admitted(&request["Job"]).unwrap_err();
-    assert_eq!(refused.to_string(), response["Error"]);
-    assert_eq!(json!(refused.errors), response["ValidationErrors"]);
+    let rejection = try_admit(&request["Job"]).unwrap_err();
+    assert_eq!(rejection.to_string(), response["Error"]);
+    assert_eq!(json!(rejection.errors), response["ValidationErrors"]);
 }
 
 #[test]
 fn an_admitted_job_matches_nomads_response() {
-    let (Some((_, parsed)), Some((_, read))) = (exchange("jobs/parse.http"), exchange("job/read.http")) else { return };
-    let mut read: Value = serde_json::from_str(&read).unwrap();
-    let Admitted { job, warnings } = admitted(&serde_json::from_str(&parsed).unwrap()).unwrap();
+    let (Some((_, parsed)), Some((_, recorded))) =
+        (recorded_exchange("jobs/parse.http"), recorded_exchange("job/read.http"))
+    else {
+        return;
+    };
+    let mut recorded: Value = serde_json::from_str(&recorded).unwrap();
+    let AdmittedJob { job, warnings } = try_admit(&serde_json::from_str(&parsed).unwrap()).unwrap();
     for name in ["CreateIndex", "JobModifyIndex", "ModifyIndex"] {
-        read[name] = json!(0);
+        recorded[name] = json!(0);
     }
-    read["Status"] = json!("pending");
-    assert_eq!(serde_json::to_value(&job).unwrap(), read);
+    recorded["Status"] = json!("pending");
+    assert_eq!(serde_json::to_value(&job).unwrap(), recorded);
     assert_eq!(
         warning_text(&warnings),
         "1 warning:\n\n* group \"g\" defines services, but neither the group nor any of its tasks have shutdown_delay set"
     );
-    let again = admitted(&serde_json::to_value(&job).unwrap()).unwrap();
-    assert_eq!(again.job, job, "resubmitting an admitted job should not change it");
+    let resubmitted = try_admit(&serde_json::to_value(&job).unwrap()).unwrap();
+    assert_eq!(resubmitted.job, job, "resubmitting an admitted job should not change it");
 }
 
 #[test]
@@ -135,32 +140,32 @@ fn every_corpus_job_is_admitted_or_rejected_with_messages() {
     let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut accepted = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
-        match admitted(&read(golden)) {
+        match try_admit(&read(golden)) {
             Ok(admitted) => {
                 accepted += 1;
                 assert_eq!(
-                    self::admitted(&serde_json::to_value(&admitted.job).unwrap()).unwrap().job,
+                    try_admit(&serde_json::to_value(&admitted.job).unwrap()).unwrap().job,
                     admitted.job,
                     "{golden}"
                 );
             }
-            Err(refused) => assert!(refused.errors.iter().all(|error| error.len() > 8), "{golden}: {refused}"),
+            Err(rejection) => assert!(rejection.errors.iter().all(|error| error.len() > 8), "{golden}: {rejection}"),
         }
     }
     assert!(accepted >= 40, "only {accepted} jobs were admitted");
 }
 
 /// Replaces every number or every string of a job with an extreme value.
-fn extreme(value: &Value, to: &Value) -> Value {
+fn with_extreme_values(value: &Value, replacement: &Value) -> Value {
     match value {
-        Value::Number(_) if to.is_number() => to.clone(),
-        Value::String(_) if to.is_string() => to.clone(),
-        Value::Array(items) => items.iter().map(|item| extreme(item, to)).collect(),
+        Value::Number(_) if replacement.is_number() => replacement.clone(),
+        Value::String(_) if replacement.is_string() => replacement.clone(),
+        Value::Array(items) => items.iter().map(|item| with_extreme_values(item, replacement)).collect(),
         Value::Object(fields) => fields
             .iter()
             .map(|(name, field)| {
-                let kept = matches!(name.as_str(), "Type" | "Policy" | "Config");
-                (name.clone(), if kept { field.clone() } else { extreme(field, to) })
+                let is_preserved = matches!(name.as_str(), "Type" | "Policy" | "Config");
+                (name.clone(), if is_preserved { field.clone() } else { with_extreme_values(field, replacement) })
             })
             .collect(),
         other => other.clone(),
@@ -175,20 +180,24 @@ fn extreme_values_never_panic() {
         return;
     }
     let read = |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
-    let cluster = cluster();
+    let cluster = fake_cluster();
     let mut tried = 0;
     for golden in read("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
         let golden = read(golden);
-        let plain = nomadd_model::canonicalize::canonicalize(
+        let canonical = nomadd_model::canonicalize::canonicalize(
             serde_json::from_value(golden.clone()).unwrap(),
-            &nomadd_model::canonicalize::Settings::default(),
+            &nomadd_model::canonicalize::JobDefaults::default(),
         )
         .unwrap();
-        for to in [json!(i64::MAX), json!(i64::MIN), json!(-1), json!(0), json!(1), json!(""), json!("\u{0}/..${")] {
-            let Ok(submitted) = serde_json::from_value::<spec::Job>(extreme(&golden, &to)) else { continue };
+        for replacement in
+            [json!(i64::MAX), json!(i64::MIN), json!(-1), json!(0), json!(1), json!(""), json!("\u{0}/..${")]
+        {
+            let Ok(submitted) = serde_json::from_value::<spec::Job>(with_extreme_values(&golden, &replacement)) else {
+                continue;
+            };
             let job = serde_json::to_value(&submitted).unwrap();
-            if let Err(refused) = admit_in(&cluster, &NoDrivers, Some(&plain), &job) {
-                assert!(!refused.errors.is_empty());
+            if let Err(rejection) = admit_in(&cluster, &NoopDriverValidator, Some(&canonical), &job) {
+                assert!(!rejection.errors.is_empty());
             }
             tried += 1;
         }

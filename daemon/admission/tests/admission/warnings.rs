@@ -1,10 +1,10 @@
 //! Warnings for keys without effect, unresolved references, values that cannot be compared, and capped values.
 
-use nomadd_admission::NoDrivers;
+use nomadd_admission::NoopDriverValidator;
 use nomadd_model::{MAX_KILL_TIMEOUT_ATTRIBUTE, Node};
 use serde_json::{Value, json};
 
-use crate::{admit_in, cluster};
+use crate::{admit_in, fake_cluster};
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -14,12 +14,12 @@ fn warnings(mut group: Value, mut task: Value) -> String {
     node.attributes.insert("kernel.version".into(), "6.1.0-18-amd64".into());
     node.attributes.insert(MAX_KILL_TIMEOUT_ATTRIBUTE.into(), "1m0s".into());
     node.meta.insert("release".into(), "sid".into());
-    let mut cluster = cluster();
+    let mut cluster = fake_cluster();
     cluster.nodes.push(node);
     (group["Name"], task["Name"], task["Driver"]) = (json!("g"), json!("t"), json!("raw_exec"));
     group["Tasks"] = json!([task]);
     let job = json!({"ID": "x", "Meta": {"owner": "me"}, "TaskGroups": [group]});
-    admit_in(&cluster, &NoDrivers, None, &job).unwrap().warnings.join("\n")
+    admit_in(&cluster, &NoopDriverValidator, None, &job).unwrap().warnings.join("\n")
 }
 
 #[track_caller]
@@ -29,7 +29,7 @@ fn assert_warns(group: Value, task: Value, expected: &str) {
 }
 
 #[test]
-fn an_ordinary_job_draws_no_warning() {
+fn ordinary_job_has_no_warnings() {
     let group = json!({
         "Networks": [{"DynamicPorts": [{"Label": "web-ui"}]}],
         "Constraints": [{"LTarget": "${attr.kernel.version}", "Operand": "version", "RTarget": ">= 4.19"}],
@@ -43,7 +43,7 @@ fn an_ordinary_job_draws_no_warning() {
 }
 
 #[test]
-fn a_reference_that_stays_unresolved_is_named_with_its_cause() {
+fn warns_about_unresolved_references_with_the_cause() {
     for (reference, cause) in [
         ("${NOMAD_PORT_http}", "no port has the label \"http\""),
         ("${NOMAD_META_nope}", "no meta block has the key \"nope\""),
@@ -63,7 +63,7 @@ fn a_reference_that_stays_unresolved_is_named_with_its_cause() {
 }
 
 #[test]
-fn a_value_that_cannot_be_compared_is_named() {
+fn warns_about_incomparable_values() {
     for (left, operator, right, expected) in [
         ("${meta.release}", "semver", ">= 12.0.0", "on node n1 the value \"sid\" is not a version"),
         ("${attr.kernel.version}", ">=", "4.19", "\"6.1.0-18-amd64\" is not a number"),
@@ -77,14 +77,14 @@ fn a_value_that_cannot_be_compared_is_named() {
 }
 
 #[test]
-fn a_capped_kill_timeout_and_logs_beyond_the_disk_are_reported() {
+fn warns_about_a_capped_kill_timeout_and_logs_larger_than_the_disk() {
     assert_warns(json!({}), json!({"KillTimeout": 90 * SECOND}), "kill_timeout 1m30s is capped on 1 of 1 nodes");
     assert_warns(json!({"EphemeralDisk": {"SizeMB": 101}}), json!({}), "can use 200 MB together");
     assert_eq!(warnings(json!({"EphemeralDisk": {"SizeMB": 200}}), json!({})), "");
 }
 
 #[test]
-fn a_key_without_effect_is_named() {
+fn warns_about_keys_without_effect() {
     let check = json!({"Type": "tcp", "Path": "/health", "Interval": SECOND, "Timeout": SECOND});
     for (group, key) in [
         (json!({"Update": {"Stagger": SECOND}}), "stagger in the update block"),

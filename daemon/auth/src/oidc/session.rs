@@ -16,7 +16,7 @@ const LIFETIME: Duration = Duration::from_secs(600);
 
 /// The values that both requests of a sign-in must agree on.
 #[derive(Clone, Copy)]
-pub struct Binding<'a> {
+pub struct SessionBinding<'a> {
     /// A secret that all servers share.
     pub key: &'a [u8],
     /// The name of the auth method.
@@ -37,21 +37,21 @@ pub struct Session {
 
 impl Session {
     /// Starts a sign-in.
-    pub fn begin(binding: Binding<'_>, now: Time) -> Result<Self, Error> {
+    pub fn start(binding: SessionBinding<'_>, now: Time) -> Result<Self, Error> {
         let mut random = [0; 16];
         SystemRandom::new().fill(&mut random).map_err(|_| Error::Config("the system's random source failed".into()))?;
-        Ok(binding.session(&format!("{}.{}", now.plus(LIFETIME).0, URL_SAFE_NO_PAD.encode(random))))
+        Ok(binding.derive_session(&format!("{}.{}", now.plus(LIFETIME).0, URL_SAFE_NO_PAD.encode(random))))
     }
 
     /// Resumes a sign-in from the `state` that the provider returned.
-    pub fn resume(binding: Binding<'_>, state: &str, now: Time) -> Result<Self, Error> {
+    pub fn resume(binding: SessionBinding<'_>, state: &str, now: Time) -> Result<Self, Error> {
         let verified = state.rsplit_once('.').filter(|(id, tag)| {
             let tag = URL_SAFE_NO_PAD.decode(tag).unwrap_or_default();
             hmac::verify(&binding.hmac_key(), &binding.message("state", id), &tag).is_ok()
         });
         let expires = verified.and_then(|(id, _)| Some((id, id.split_once('.')?.0.parse().ok()?)));
         match expires {
-            Some((id, expires)) if now < Time(expires) => Ok(binding.session(id)),
+            Some((id, expires)) if now < Time(expires) => Ok(binding.derive_session(id)),
             Some(_) => Err(Error::Rejected("the sign-in took more than 10 minutes: start it again".into())),
             None => Err(Error::Rejected(
                 "no sign-in was started with this state, client nonce and redirect URI: start it again".into(),
@@ -60,7 +60,7 @@ impl Session {
     }
 }
 
-impl Binding<'_> {
+impl SessionBinding<'_> {
     fn hmac_key(self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, self.key)
     }
@@ -70,7 +70,7 @@ impl Binding<'_> {
         serde_json::json!([purpose, id, self.method, self.client_nonce, self.redirect_uri]).to_string().into_bytes()
     }
 
-    fn session(self, id: &str) -> Session {
+    fn derive_session(self, id: &str) -> Session {
         let derive = |purpose| URL_SAFE_NO_PAD.encode(hmac::sign(&self.hmac_key(), &self.message(purpose, id)));
         Session {
             state: format!("{id}.{}", derive("state")),
@@ -86,18 +86,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sign_in_resumes_only_in_time_and_for_the_caller_that_began_it() {
-        let binding = Binding { key: b"key", method: "sso", client_nonce: "mine", redirect_uri: "http://localhost/cb" };
-        let started = Session::begin(binding, Time(1)).unwrap();
+    fn resume_requires_the_same_binding_before_expiry() {
+        let binding =
+            SessionBinding { key: b"key", method: "sso", client_nonce: "mine", redirect_uri: "http://localhost/cb" };
+        let started = Session::start(binding, Time(1)).unwrap();
         let resumed = Session::resume(binding, &started.state, Time(2)).unwrap();
         assert_eq!((&resumed.nonce, &resumed.pkce_verifier), (&started.nonce, &started.pkce_verifier));
         assert!(Session::resume(binding, &started.state, Time(1).plus(LIFETIME)).is_err());
         assert!(Session::resume(binding, &format!("9{}", started.state), Time(2)).is_err());
         for other in [
-            Binding { key: b"other", ..binding },
-            Binding { method: "other", ..binding },
-            Binding { client_nonce: "other", ..binding },
-            Binding { redirect_uri: "other", ..binding },
+            SessionBinding { key: b"other", ..binding },
+            SessionBinding { method: "other", ..binding },
+            SessionBinding { client_nonce: "other", ..binding },
+            SessionBinding { redirect_uri: "other", ..binding },
         ] {
             assert!(Session::resume(other, &started.state, Time(2)).is_err());
         }

@@ -15,7 +15,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, S
 use rustix::io::Errno;
 use tar::{Archive, Builder, EntryType, Header};
 
-use crate::directory::is_usable;
+use crate::directory::is_valid_task_name;
 
 /// The maximum number of entries in an archive.
 const MAX_ENTRIES: usize = 1_000_000;
@@ -28,10 +28,10 @@ const MAX_NAME_BYTES: u64 = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// Reading or writing failed.
-    #[error("cannot {what} {path:?}")]
-    System {
+    #[error("cannot {operation} {path:?}")]
+    Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The path it was applied to.
         path: PathBuf,
         /// The I/O error.
@@ -43,13 +43,13 @@ pub enum ArchiveError {
     Stream(#[source] io::Error),
     /// The path is outside the migrated directories.
     #[error("the file {0:?} is not beneath alloc/data or the local directory of a task")]
-    Outside(PathBuf),
+    PathNotAllowed(PathBuf),
     /// A migrated directory is a symlink.
     #[error("{0:?} is a symbolic link, not a directory")]
-    Link(PathBuf),
+    SymlinkedDirectory(PathBuf),
     /// An unsupported file type, such as a device.
     #[error("{0:?} is not a regular file, directory or symbolic link")]
-    Kind(PathBuf),
+    UnsupportedFileType(PathBuf),
     /// A limit on entries, depth or name length is exceeded.
     #[error("the archive exceeds the limit of {0}")]
     LimitExceeded(&'static str),
@@ -58,21 +58,21 @@ pub enum ArchiveError {
     TooLarge(u64),
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(Errno) -> ArchiveError + use<> {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(Errno) -> ArchiveError + use<> {
     let path = path.to_owned();
-    move |error| ArchiveError::System { what, path, source: error.into() }
+    move |error| ArchiveError::Io { operation, path, source: error.into() }
 }
 
 const RESOLVE: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
 const READ_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-fn directory(root: &impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
+fn open_directory(root: &impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
     rustix::fs::openat2(root, path, READ_DIRECTORY, Mode::empty(), RESOLVE)
 }
 
 /// The migrated directories, as paths in the archive.
 fn migrated_directories(tasks: &[String]) -> impl Iterator<Item = PathBuf> {
-    let locals = tasks.iter().filter(|task| is_usable(task)).map(|task| Path::new(task).join("local"));
+    let locals = tasks.iter().filter(|task| is_valid_task_name(task)).map(|task| Path::new(task).join("local"));
     std::iter::once(PathBuf::from("alloc/data")).chain(locals)
 }
 
@@ -82,22 +82,22 @@ pub fn pack(root: &Path, tasks: &[String], out: impl Write) -> Result<(), Archiv
     let root_fd = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
     let root_fd = root_fd.map_err(io_error("open", root))?;
     let mut found = Vec::new();
-    for part in migrated_directories(tasks) {
-        match directory(&root_fd, &part) {
-            Ok(directory) => found.push((part, directory)),
+    for path in migrated_directories(tasks) {
+        match open_directory(&root_fd, &path) {
+            Ok(directory) => found.push((path, directory)),
             // The allocation never started, or a task replaced the directory with a symlink.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => {}
-            Err(error) => return Err(io_error("open", &part)(error)),
+            Err(error) => return Err(io_error("open", &path)(error)),
         }
     }
     let mut stream = Builder::new(out);
-    for (part, directory) in &found {
-        pack_directory(&mut stream, directory, part, 0)?;
+    for (path, directory) in &found {
+        pack_directory(&mut stream, directory, path, 0)?;
     }
     stream.into_inner().and_then(|mut out| out.flush()).map_err(ArchiveError::Stream)
 }
 
-fn header(kind: EntryType, stat: &Stat, size: u64) -> Header {
+fn new_header(kind: EntryType, stat: &Stat, size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(stat.st_mode & 0o1777);
@@ -118,7 +118,9 @@ fn pack_directory<W: Write>(
         return Err(ArchiveError::LimitExceeded("64 nested directories"));
     }
     let stat = rustix::fs::fstat(dir_fd).map_err(io_error("stat", path))?;
-    stream.append_data(&mut header(EntryType::Directory, &stat, 0), path, io::empty()).map_err(ArchiveError::Stream)?;
+    stream
+        .append_data(&mut new_header(EntryType::Directory, &stat, 0), path, io::empty())
+        .map_err(ArchiveError::Stream)?;
     for entry in Dir::read_from(dir_fd).map_err(io_error("read", path))? {
         let entry = entry.map_err(io_error("read", path))?;
         let name = entry.file_name();
@@ -129,14 +131,14 @@ fn pack_directory<W: Write>(
         let stat = rustix::fs::statat(dir_fd, name, AtFlags::SYMLINK_NOFOLLOW).map_err(io_error("stat", &path))?;
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
-                let inner = directory(dir_fd, Path::new(OsStr::from_bytes(name.to_bytes())));
+                let inner = open_directory(dir_fd, Path::new(OsStr::from_bytes(name.to_bytes())));
                 pack_directory(stream, &inner.map_err(io_error("open", &path))?, &path, depth + 1)?;
             }
             FileType::Symlink => {
                 let target = rustix::fs::readlinkat(dir_fd, name, Vec::new()).map_err(io_error("read", &path))?;
                 let target = OsStr::from_bytes(target.to_bytes());
                 stream
-                    .append_link(&mut header(EntryType::Symlink, &stat, 0), &path, target)
+                    .append_link(&mut new_header(EntryType::Symlink, &stat, 0), &path, target)
                     .map_err(ArchiveError::Stream)?;
             }
             FileType::RegularFile => {
@@ -144,7 +146,7 @@ fn pack_directory<W: Write>(
                 let file = rustix::fs::openat(dir_fd, name, flags, Mode::empty()).map_err(io_error("open", &path))?;
                 let stat = rustix::fs::fstat(&file).map_err(io_error("stat", &path))?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
-                let mut header = header(EntryType::Regular, &stat, size);
+                let mut header = new_header(EntryType::Regular, &stat, size);
                 // A file that grows is truncated to its earlier size; one that shrinks fails the stream.
                 let content = File::from(file).take(size);
                 stream.append_data(&mut header, &path, content).map_err(ArchiveError::Stream)?;
@@ -160,13 +162,13 @@ fn pack_directory<W: Write>(
 }
 
 /// A reader that fails once more than the allowed number of bytes has been read.
-struct Bounded<R> {
+struct LimitedReader<R> {
     inner: R,
     remaining_bytes: u64,
     exceeded: bool,
 }
 
-impl<R: Read> Read for Bounded<R> {
+impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         match self.remaining_bytes.checked_sub(count as u64) {
@@ -181,17 +183,17 @@ impl<R: Read> Read for Bounded<R> {
 }
 
 /// Unpacks at most `max_bytes` of content into an empty directory that only this agent uses.
-pub fn unpack(from: impl Read, root: &Path, tasks: &[String], max_bytes: u64) -> Result<(), ArchiveError> {
+pub fn unpack(reader: impl Read, root: &Path, tasks: &[String], max_bytes: u64) -> Result<(), ArchiveError> {
     // Headers and padding come on top of the content.
-    let bounded = Bounded {
-        inner: from,
+    let limited = LimitedReader {
+        inner: reader,
         remaining_bytes: max_bytes.saturating_add(max_bytes / 4).saturating_add(16 << 20),
         exceeded: false,
     };
-    let mut archive = Archive::new(bounded);
-    let read = unpack_entries(&mut archive, root, tasks, max_bytes);
+    let mut archive = Archive::new(limited);
+    let result = unpack_entries(&mut archive, root, tasks, max_bytes);
     let mut rest = archive.into_inner();
-    match read {
+    match result {
         Err(_) if rest.exceeded => Err(ArchiveError::TooLarge(max_bytes)),
         Err(error) => Err(error),
         // Read to the end of the stream, so that an interrupted transfer is detected.
@@ -208,13 +210,14 @@ fn unpack_entries<R: Read>(
     let roots: Vec<PathBuf> = migrated_directories(tasks).collect();
     let root_fd = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
     let root_fd = root_fd.map_err(io_error("open", root))?;
-    let mut unpacker = Unpacker { root: root_fd, remaining_bytes: max_bytes, max_bytes, name: None, target: None };
+    let mut unpacker =
+        Unpacker { root: root_fd, remaining_bytes: max_bytes, max_bytes, long_name: None, long_target: None };
     // Raw mode, because the library would otherwise read names of any length into memory.
     for (count, entry) in archive.entries().map_err(ArchiveError::Stream)?.raw(true).enumerate() {
         if count >= MAX_ENTRIES {
             return Err(ArchiveError::LimitExceeded("1,000,000 files"));
         }
-        unpacker.entry(entry.map_err(ArchiveError::Stream)?, &roots)?;
+        unpacker.unpack_entry(entry.map_err(ArchiveError::Stream)?, &roots)?;
     }
     Ok(())
 }
@@ -225,32 +228,33 @@ struct Unpacker {
     remaining_bytes: u64,
     max_bytes: u64,
     /// GNU long names, which precede their entry.
-    name: Option<Vec<u8>>,
-    target: Option<Vec<u8>>,
+    long_name: Option<Vec<u8>>,
+    long_target: Option<Vec<u8>>,
 }
 
 impl Unpacker {
-    fn entry<R: Read>(&mut self, mut entry: tar::Entry<'_, R>, roots: &[PathBuf]) -> Result<(), ArchiveError> {
+    fn unpack_entry<R: Read>(&mut self, mut entry: tar::Entry<'_, R>, roots: &[PathBuf]) -> Result<(), ArchiveError> {
         let kind = entry.header().entry_type();
         if kind.is_gnu_longname() || kind.is_gnu_longlink() {
             let long_name = read_long_name(&mut entry)?;
-            *if kind.is_gnu_longname() { &mut self.name } else { &mut self.target } = Some(long_name);
+            *if kind.is_gnu_longname() { &mut self.long_name } else { &mut self.long_target } = Some(long_name);
             return Ok(());
         }
-        let name = self.name.take().unwrap_or_else(|| entry.path_bytes().into_owned());
-        let target = self.target.take().or_else(|| entry.link_name_bytes().map(|name| name.into_owned()));
-        let path = safe_path(&name).ok_or_else(|| ArchiveError::Outside(PathBuf::from(OsStr::from_bytes(&name))))?;
+        let name = self.long_name.take().unwrap_or_else(|| entry.path_bytes().into_owned());
+        let target = self.long_target.take().or_else(|| entry.link_name_bytes().map(|name| name.into_owned()));
+        let path =
+            safe_path(&name).ok_or_else(|| ArchiveError::PathNotAllowed(PathBuf::from(OsStr::from_bytes(&name))))?;
         if !roots.iter().any(|root| path.starts_with(root)) {
-            return Err(ArchiveError::Outside(path));
+            return Err(ArchiveError::PathNotAllowed(path));
         }
         if path.components().count() > MAX_DEPTH + 2 {
             return Err(ArchiveError::LimitExceeded("64 nested directories"));
         }
-        let parent = self.parent(&path)?;
+        let parent = self.open_parent(&path)?;
         let name = path.file_name().unwrap_or_default();
         match kind {
             EntryType::Directory => {
-                let existing = directory(&parent, Path::new(name)).map_err(io_error("create", &path));
+                let existing = open_directory(&parent, Path::new(name)).map_err(io_error("create", &path));
                 self.apply_metadata(&existing.or_else(|_| self.create_child_directory(&parent, &path))?, &entry, &path)
             }
             EntryType::Regular => {
@@ -267,29 +271,29 @@ impl Unpacker {
             }
             EntryType::Symlink => {
                 if roots.contains(&path) {
-                    return Err(ArchiveError::Link(path));
+                    return Err(ArchiveError::SymlinkedDirectory(path));
                 }
                 let target = target.unwrap_or_default();
                 rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, name).map_err(io_error("create", &path))?;
-                if let (Some((uid, gid)), true) = (owner(&entry), is_root()) {
+                if let (Some((uid, gid)), true) = (entry_owner(&entry), is_root()) {
                     rustix::fs::chownat(&parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
                         .map_err(io_error("set the owner of", &path))?;
                 }
                 Ok(())
             }
-            _ => Err(ArchiveError::Kind(path)),
+            _ => Err(ArchiveError::UnsupportedFileType(path)),
         }
     }
 
     /// Opens the parent directory of a path, creating it if necessary.
-    fn parent(&self, path: &Path) -> Result<OwnedFd, ArchiveError> {
+    fn open_parent(&self, path: &Path) -> Result<OwnedFd, ArchiveError> {
         let parent = path.parent().unwrap_or(Path::new(""));
         let mut current =
             rustix::fs::openat(&self.root, ".", READ_DIRECTORY, Mode::empty()).map_err(io_error("open", path))?;
         let mut walked = PathBuf::new();
         for part in parent.components() {
             walked.push(part);
-            let inner = directory(&current, Path::new(part.as_os_str()));
+            let inner = open_directory(&current, Path::new(part.as_os_str()));
             current = match inner {
                 Ok(inner) => inner,
                 Err(Errno::NOENT) => self.create_child_directory(&current, &walked)?,
@@ -302,7 +306,7 @@ impl Unpacker {
     fn create_child_directory(&self, parent: &OwnedFd, path: &Path) -> Result<OwnedFd, ArchiveError> {
         let name = path.file_name().unwrap_or_default();
         rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)).map_err(io_error("create", path))?;
-        let created = directory(parent, Path::new(name)).map_err(io_error("open", path))?;
+        let created = open_directory(parent, Path::new(name)).map_err(io_error("open", path))?;
         // Overrides the umask.
         rustix::fs::fchmod(&created, Mode::from_raw_mode(0o777)).map_err(io_error("set the mode of", path))?;
         Ok(created)
@@ -315,7 +319,7 @@ impl Unpacker {
         entry: &tar::Entry<'_, R>,
         path: &Path,
     ) -> Result<(), ArchiveError> {
-        if let (Some((uid, gid)), true) = (owner(entry), is_root()) {
+        if let (Some((uid, gid)), true) = (entry_owner(entry), is_root()) {
             rustix::fs::fchown(file, Some(uid), Some(gid)).map_err(io_error("set the owner of", path))?;
         }
         let mode = entry.header().mode().map_err(ArchiveError::Stream)? & 0o1777;
@@ -327,7 +331,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Option<(Uid, Gid)> {
+fn entry_owner<R: Read>(entry: &tar::Entry<'_, R>) -> Option<(Uid, Gid)> {
     let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
     Some((Uid::from_raw(id(entry.header().uid())?), Gid::from_raw(id(entry.header().gid())?)))
 }

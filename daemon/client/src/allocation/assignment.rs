@@ -9,12 +9,12 @@ pub fn is_canary(assigned: &AssignedAllocation) -> bool {
 }
 
 /// A task of an allocation's group.
-pub fn task_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> Option<&'a Task> {
-    group_of(assigned)?.1.tasks.iter().find(|task| &*task.name == name)
+pub fn find_task<'a>(assigned: &'a AssignedAllocation, name: &str) -> Option<&'a Task> {
+    job_and_group(assigned)?.1.tasks.iter().find(|task| &*task.name == name)
 }
 
 /// The job and group of an allocation.
-pub fn group_of(assigned: &AssignedAllocation) -> Option<(&Job, &TaskGroup)> {
+pub fn job_and_group(assigned: &AssignedAllocation) -> Option<(&Job, &TaskGroup)> {
     let job = assigned.job.as_deref()?;
     let group = job.task_groups.iter().find(|group| group.name == assigned.allocation.task_group)?;
     Some((job, group))

@@ -25,13 +25,13 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::allocation::archive::{self, ArchiveError};
-use crate::allocation::shared::Hold;
+use crate::allocation::shared::FileHold;
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::node::DEFAULT_IDENTITY;
 
 /// The size of one chunk of an archive.
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The `wait` parameter of a blocking query.
 const BLOCKING_QUERY_WAIT: &str = "60s";
 /// The timeout of one request.
@@ -47,29 +47,29 @@ const MAX_BACKOFF: Duration = Duration::from_secs(8);
 /// How many allocations that never started are searched backwards for the files.
 pub const MAX_PREDECESSORS: usize = 16;
 /// The prefix of the error with which a server reports an unreachable node. It crosses HTTP, so it has no type.
-const NO_PATH: &str = "No path to node";
+const NO_PATH_PREFIX: &str = "No path to node";
 /// The size limit of a response that describes an allocation.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// How many chunks of a stream are buffered.
 const CHANNEL_CAPACITY: usize = 8;
 /// The staging directory inside the new allocation's directory.
-const STAGING: &str = ".previous";
+const STAGING_DIR: &str = ".previous";
 
 /// Why a migration failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
     /// The files are on another node and `migrate` is off.
     #[error("they are not on this node, and ephemeral_disk has no migrate = true")]
-    NotHere,
+    MigrateDisabled,
     /// The previous allocation is no longer known.
     #[error("the servers no longer know the allocation")]
-    Gone,
+    AllocationNotFound,
     /// The previous allocation's node is unreachable.
     #[error("its node is {0}")]
     NodeDown(&'static str),
     /// The other agent returned an error.
     #[error("its node responded with {status}: {text}")]
-    Refused {
+    ErrorResponse {
         /// The HTTP status.
         status: StatusCode,
         /// The response body.
@@ -77,7 +77,7 @@ pub enum MigrationError {
     },
     /// The previous allocation never started; this earlier one has the files.
     #[error("they are still with allocation {0}")]
-    LeftWith(AllocationId),
+    OnPredecessor(AllocationId),
     /// No server forwarded the request.
     #[error("no server can be reached")]
     Rpc(#[from] RpcError),
@@ -101,22 +101,25 @@ impl MigrationError {
         match self {
             Self::Rpc(error) => error.is_transient(),
             Self::Http(_) | Self::Timeout(_) => true,
-            Self::Refused { status, text } => status.is_server_error() || text.starts_with(NO_PATH),
+            Self::ErrorResponse { status, text } => status.is_server_error() || text.starts_with(NO_PATH_PREFIX),
             // An OS error is local, such as a full disk.
             Self::Archive(ArchiveError::Stream(error)) => error.raw_os_error().is_none(),
-            Self::NotHere | Self::Gone | Self::NodeDown(_) | Self::LeftWith(_) | Self::Archive(_) | Self::Stopping => {
-                false
-            }
+            Self::MigrateDisabled
+            | Self::AllocationNotFound
+            | Self::NodeDown(_)
+            | Self::OnPredecessor(_)
+            | Self::Archive(_)
+            | Self::Stopping => false,
         }
     }
     /// Whether the remote node was reached and does not know the allocation.
-    fn is_unknown(&self) -> bool {
-        matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, text } if !text.starts_with(NO_PATH))
+    fn is_not_found(&self) -> bool {
+        matches!(self, Self::ErrorResponse { status: StatusCode::NOT_FOUND, text } if !text.starts_with(NO_PATH_PREFIX))
     }
 }
 
 /// The parameters of a migration.
-pub struct Fetch {
+pub struct MigrationParams {
     /// The allocation that takes the files over.
     pub successor: AllocationId,
     /// The allocation that is replaced.
@@ -131,14 +134,14 @@ pub struct Fetch {
 
 /// Waits until the previous allocation has stopped, and downloads its files into a staging directory, which the caller
 /// moves or removes. Transient errors are retried, because files that are not migrated are lost.
-pub async fn fetch(context: &Arc<Context>, mut params: Fetch) -> Result<AllocationDirectory, MigrationError> {
+pub async fn fetch(context: &Arc<Context>, mut params: MigrationParams) -> Result<AllocationDirectory, MigrationError> {
     // Gives up once the delay has passed the maximum.
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
     let mut chain_length = 1;
     loop {
         match download(context, &params).await {
             // It was stopped before it got the files, as when its node was also drained.
-            Err(MigrationError::LeftWith(predecessor)) if chain_length < MAX_PREDECESSORS => {
+            Err(MigrationError::OnPredecessor(predecessor)) if chain_length < MAX_PREDECESSORS => {
                 (params.previous, chain_length) = (predecessor, chain_length + 1);
                 continue;
             }
@@ -146,33 +149,34 @@ pub async fn fetch(context: &Arc<Context>, mut params: Fetch) -> Result<Allocati
                 let (previous, reason) = (params.previous, error_chain(&error));
                 tracing::warn!(%previous, reason, "ephemeral disk migration failed; retrying");
             }
-            done => return done,
+            result => return result,
         }
         backoff.sleep().await;
     }
 }
 
-async fn download(context: &Arc<Context>, params: &Fetch) -> Result<AllocationDirectory, MigrationError> {
-    let staging = staging(&params.directory, params.previous);
+async fn download(context: &Arc<Context>, params: &MigrationParams) -> Result<AllocationDirectory, MigrationError> {
+    let staging = staging_directory(&params.directory, params.previous);
     let predecessor = wait_until_stopped(context, params.previous).await?;
-    let mut answer = request_snapshot(context, params, params.previous).await;
-    let is_unknown = answer.as_ref().is_err_and(MigrationError::is_unknown);
-    if let Some(predecessor) = predecessor.filter(|_| is_unknown) {
+    let mut result = request_snapshot(context, params, params.previous).await;
+    let is_not_found = result.as_ref().is_err_and(MigrationError::is_not_found);
+    if let Some(predecessor) = predecessor.filter(|_| is_not_found) {
         // Its node was lost before it received that allocation, and has come back.
-        answer = request_snapshot(context, params, predecessor).await;
+        result = request_snapshot(context, params, predecessor).await;
     }
-    let response = answer?;
+    let response = result?;
     let (root, tasks, max_bytes) = (staging.root().to_owned(), params.tasks.clone(), params.max_bytes);
-    take(response.into_body(), &context.import_pool, move |stream| {
+    consume_body(response.into_body(), &context.import_pool, move |stream| {
         // An interrupted attempt may have left it.
-        let _none = std::fs::remove_dir_all(&root);
+        let _best_effort = std::fs::remove_dir_all(&root);
         // Other local users must not read or change the files during the download.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root);
-        created.map_err(|source| ArchiveError::System { what: "create", path: root.clone(), source })?;
+        created.map_err(|source| ArchiveError::Io { operation: "create", path: root.clone(), source })?;
         archive::unpack(stream, &root, &tasks, max_bytes)?;
         // The files are never downloaded again, so a power loss must not leave them empty.
-        let synced = std::fs::File::open(&root).and_then(|open| rustix::fs::syncfs(open).map_err(io::Error::from));
-        synced.map_err(|source| ArchiveError::System { what: "sync", path: root, source })
+        let synced =
+            std::fs::File::open(&root).and_then(|directory| rustix::fs::syncfs(directory).map_err(io::Error::from));
+        synced.map_err(|source| ArchiveError::Io { operation: "sync", path: root, source })
     })
     .await?;
     Ok(staging)
@@ -181,27 +185,27 @@ async fn download(context: &Arc<Context>, params: &Fetch) -> Result<AllocationDi
 /// With ACLs on, the other node gets an identity of the successor, because this node's own credential must not reach it.
 async fn request_snapshot(
     context: &Arc<Context>,
-    params: &Fetch,
+    params: &MigrationParams,
     id: AllocationId,
 ) -> Result<Response<ResponseBody>, MigrationError> {
     let path = format!("/v1/client/allocation/{id}/snapshot");
     match (send_request(context, &path, None).await, params.tasks.first()) {
-        (Err(MigrationError::Refused { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
+        (Err(MigrationError::ErrorResponse { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
             let token = context.node.sign_identity(params.successor, &task.as_str().into(), DEFAULT_IDENTITY).await?;
             send_request(context, &path, Some(token)).await
         }
-        (answer, _) => answer,
+        (result, _) => result,
     }
 }
 
 /// The staging directory of a migration.
-pub fn staging(directory: &AllocationDirectory, previous: AllocationId) -> AllocationDirectory {
-    AllocationDirectory::new(&directory.root().join(STAGING), previous)
+pub fn staging_directory(directory: &AllocationDirectory, previous: AllocationId) -> AllocationDirectory {
+    AllocationDirectory::new(&directory.root().join(STAGING_DIR), previous)
 }
 
 /// Removes the staging directory. Blocking.
-pub fn clear(directory: &AllocationDirectory) {
-    let path = directory.root().join(STAGING);
+pub fn remove_staging_directory(directory: &AllocationDirectory) {
+    let path = directory.root().join(STAGING_DIR);
     if let Err(error) = std::fs::remove_dir_all(&path)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -240,7 +244,7 @@ struct RemoteEvent {
 
 impl RemoteAllocation {
     /// Whether its files are available; `None` while it has not stopped.
-    fn end(&self) -> Option<Result<(), MigrationError>> {
+    fn outcome(&self) -> Option<Result<(), MigrationError>> {
         // A task that was suspended by a host shutdown has no start time.
         let has_run = |task: &RemoteTask| {
             let mut events = task.events.iter().flatten();
@@ -251,7 +255,7 @@ impl RemoteAllocation {
             ClientStatus::Complete | ClientStatus::Failed => Some(Ok(())),
             // The files are still with its predecessor.
             ClientStatus::Lost if !has_started && self.previous.is_some() => {
-                Some(Err(MigrationError::LeftWith(self.previous)))
+                Some(Err(MigrationError::OnPredecessor(self.previous)))
             }
             ClientStatus::Lost => Some(Err(MigrationError::NodeDown("lost"))),
             ClientStatus::Unknown => Some(Err(MigrationError::NodeDown("disconnected"))),
@@ -270,18 +274,20 @@ pub async fn wait_until_stopped(
     loop {
         let path = format!("/v1/allocation/{id}?stale&wait={BLOCKING_QUERY_WAIT}&index={index}");
         match query_allocation(context, &path).await {
-            Ok((allocation, new_index)) => match allocation.end() {
-                Some(Err(MigrationError::LeftWith(predecessor))) => {
+            Ok((allocation, new_index)) => match allocation.outcome() {
+                Some(Err(MigrationError::OnPredecessor(predecessor))) => {
                     return match query_allocation(context, &format!("/v1/allocation/{predecessor}?stale")).await {
                         // Their node may have come back, or may soon.
                         Ok((earlier, _)) if earlier.node == allocation.node => Ok(Some(predecessor)),
-                        _ => Err(MigrationError::LeftWith(predecessor)),
+                        _ => Err(MigrationError::OnPredecessor(predecessor)),
                     };
                 }
-                Some(end) => return end.map(|()| None),
+                Some(outcome) => return outcome.map(|()| None),
                 None => index = new_index,
             },
-            Err(MigrationError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Err(MigrationError::Gone),
+            Err(MigrationError::ErrorResponse { status: StatusCode::NOT_FOUND, .. }) => {
+                return Err(MigrationError::AllocationNotFound);
+            }
             Err(error) => {
                 tracing::debug!(previous = %id, error = error_chain(&error), "cannot query the status of the previous allocation; retrying");
                 tokio::time::sleep(MIN_BACKOFF + context.runtime.seeds.jitter(MIN_BACKOFF)).await;
@@ -306,8 +312,8 @@ async fn send_request(
     path: &str,
     token: Option<Redacted<String>>,
 ) -> Result<Response<ResponseBody>, MigrationError> {
-    let http = |error: hyper::Error| MigrationError::Http(error.into());
-    let sending = async {
+    let http_error = |error: hyper::Error| MigrationError::Http(error.into());
+    let send = async {
         let tunnel = context.connection.tunnel(TunnelHello::Http).await?;
         let mut request = Request::get(path).header("host", "nomadd");
         if let Some(Redacted(token)) = token {
@@ -315,22 +321,21 @@ async fn send_request(
         }
         let request = request.body(Empty::<Bytes>::new());
         let request = request.map_err(|error| MigrationError::Http(error.into()))?;
-        nomadd_http1::send(tunnel, request, Options::default()).await.map_err(http)
+        nomadd_http1::send(tunnel, request, Options::default()).await.map_err(http_error)
     };
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, sending)
-        .await
-        .map_err(|_| MigrationError::Timeout(REQUEST_TIMEOUT))??;
+    let response =
+        tokio::time::timeout(REQUEST_TIMEOUT, send).await.map_err(|_| MigrationError::Timeout(REQUEST_TIMEOUT))??;
     if response.status() == StatusCode::OK {
         return Ok(response);
     }
     if let Some(predecessor) = redirect_target(&response) {
-        return Err(MigrationError::LeftWith(predecessor));
+        return Err(MigrationError::OnPredecessor(predecessor));
     }
     let status = response.status();
     let text = Limited::new(response.into_body(), 4096).collect();
     let text = tokio::time::timeout(STALL_TIMEOUT, text).await.ok().and_then(Result::ok).map(|text| text.to_bytes());
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).trim().to_owned();
-    Err(MigrationError::Refused { status, text })
+    Err(MigrationError::ErrorResponse { status, text })
 }
 
 /// The allocation to which a snapshot request is redirected.
@@ -340,7 +345,7 @@ fn redirect_target(response: &Response<ResponseBody>) -> Option<AllocationId> {
 }
 
 /// The next chunk of a body; `None` at its end.
-async fn next(body: &mut ResponseBody, timeout: Duration) -> Option<io::Result<Bytes>> {
+async fn read_chunk(body: &mut ResponseBody, timeout: Duration) -> Option<io::Result<Bytes>> {
     loop {
         return match tokio::time::timeout(timeout, body.frame()).await {
             Ok(None) => None,
@@ -355,25 +360,25 @@ async fn next(body: &mut ResponseBody, timeout: Duration) -> Option<io::Result<B
 }
 
 /// Feeds a response body, chunk by chunk, to a blocking closure on the pool.
-async fn take(
+async fn consume_body(
     mut body: ResponseBody,
     pool: &Pool,
-    work: impl FnOnce(ChunkReader) -> Result<(), ArchiveError> + Send + 'static,
+    consume: impl FnOnce(ChunkReader) -> Result<(), ArchiveError> + Send + 'static,
 ) -> Result<(), MigrationError> {
     let (sender, chunks) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     // Wait for the first chunk before taking a pool thread, because the sender may have a queue.
-    let mut next_chunk = next(&mut body, QUEUE_TIMEOUT).await;
+    let mut next_chunk = read_chunk(&mut body, QUEUE_TIMEOUT).await;
     // Dropping the sender signals the end to the reader.
     let forward_chunks = async move {
         while let Some(chunk) = next_chunk {
-            let last = chunk.is_err();
-            if sender.send(chunk).await.is_err() || last {
+            let is_last = chunk.is_err();
+            if sender.send(chunk).await.is_err() || is_last {
                 return;
             }
-            next_chunk = next(&mut body, STALL_TIMEOUT).await;
+            next_chunk = read_chunk(&mut body, STALL_TIMEOUT).await;
         }
     };
-    let written = pool.run(move || work(ChunkReader { chunks, rest: Bytes::new() }));
+    let written = pool.run(move || consume(ChunkReader { chunks, rest: Bytes::new() }));
     let (written, ()) = tokio::join!(written, forward_chunks);
     Ok(written.map_err(|_| MigrationError::Stopping)??)
 }
@@ -385,27 +390,32 @@ struct ChunkReader {
 }
 
 impl Read for ChunkReader {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             match self.chunks.blocking_recv() {
                 Some(chunk) => self.rest = chunk?,
                 None => return Ok(0),
             }
         }
-        let count = into.len().min(self.rest.len());
-        into[..count].copy_from_slice(&self.rest[..count]);
+        let count = buf.len().min(self.rest.len());
+        buf[..count].copy_from_slice(&self.rest[..count]);
         self.rest.advance(count);
         Ok(count)
     }
 }
 
 /// Streams an allocation's archive through a bounded channel. An error is the last item.
-pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -> mpsc::Receiver<io::Result<Bytes>> {
+pub fn stream_archive(
+    context: &Context,
+    root: PathBuf,
+    tasks: Vec<String>,
+    hold: FileHold,
+) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let (pool, reactor) = (context.export_pool.clone(), Handle::current());
     context.runtime.tasks.spawn(TaskKind::Request, async move {
         let error_sender = sender.clone();
-        let out = ChunkWriter { sender, reactor, buffer: Vec::with_capacity(CHUNK) };
+        let out = ChunkWriter { sender, reactor, buffer: Vec::with_capacity(CHUNK_BYTES) };
         let packed = pool.run(move || archive::pack(&root, &tasks, out)).await;
         drop(hold);
         let message = match packed {
@@ -414,7 +424,7 @@ pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -
             Err(error) => error.to_string(),
         };
         // The receiver may be what failed.
-        let _gone = error_sender.send(Err(io::Error::other(message))).await;
+        let _best_effort = error_sender.send(Err(io::Error::other(message))).await;
     });
     chunks
 }
@@ -428,9 +438,9 @@ struct ChunkWriter {
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(CHUNK - self.buffer.len());
+        let count = bytes.len().min(CHUNK_BYTES - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..count]);
-        if self.buffer.len() == CHUNK {
+        if self.buffer.len() == CHUNK_BYTES {
             self.flush()?;
         }
         Ok(count)
@@ -439,10 +449,10 @@ impl Write for ChunkWriter {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK));
+        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK_BYTES));
         let sender = &self.sender;
-        let sent = async move { tokio::time::timeout(QUEUE_TIMEOUT, sender.send(Ok(chunk.into()))).await };
-        match self.reactor.block_on(sent) {
+        let send = async move { tokio::time::timeout(QUEUE_TIMEOUT, sender.send(Ok(chunk.into()))).await };
+        match self.reactor.block_on(send) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver stopped reading")),
@@ -457,44 +467,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_an_allocation_lost_before_its_start_are_with_its_predecessor() {
+    fn allocation_lost_before_starting_points_to_its_predecessor() {
         let predecessor = AllocationId([7; 16]);
-        let end = |tasks: &str| {
+        let outcome = |tasks: &str| {
             let text =
                 format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{predecessor}","TaskStates":{tasks}}}"#);
-            serde_json::from_str::<RemoteAllocation>(&text).unwrap().end()
+            serde_json::from_str::<RemoteAllocation>(&text).unwrap().outcome()
         };
         for tasks in ["null", r#"{"t":{"StartedAt":null}}"#] {
-            let end = end(tasks);
-            assert!(matches!(end, Some(Err(MigrationError::LeftWith(found))) if found == predecessor), "{end:?}");
+            let outcome = outcome(tasks);
+            assert!(
+                matches!(outcome, Some(Err(MigrationError::OnPredecessor(found))) if found == predecessor),
+                "{outcome:?}"
+            );
         }
         for task in [r#""StartedAt":"2026-11-21T03:11:00Z""#, r#""StartedAt":null,"Events":[{"Type":"Terminated"}]"#] {
-            let end = end(&format!(r#"{{"t":{{{task}}}}}"#));
-            assert!(matches!(end, Some(Err(MigrationError::NodeDown("lost")))), "{end:?}");
+            let outcome = outcome(&format!(r#"{{"t":{{{task}}}}}"#));
+            assert!(matches!(outcome, Some(Err(MigrationError::NodeDown("lost")))), "{outcome:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_queued_download_does_not_time_out_as_stalled() {
-        let (ours, mut theirs) = tokio::io::duplex(1024);
-        let sending = nomadd_http1::send(ours, Request::new(Empty::<Bytes>::new()), Options::default());
-        let answered = async {
-            assert!(theirs.read(&mut [0; 1024]).await.unwrap() > 0);
-            theirs.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\n").await.unwrap();
+        let (client, mut server) = tokio::io::duplex(1024);
+        let send = nomadd_http1::send(client, Request::new(Empty::<Bytes>::new()), Options::default());
+        let respond = async {
+            assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);
+            server.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\n").await.unwrap();
         };
-        let (answer, ()) = tokio::join!(sending, answered);
-        let pool = Pool::threads(1);
-        let consumed = take(answer.unwrap().into_body(), &pool, |mut files| {
+        let (result, ()) = tokio::join!(send, respond);
+        let pool = Pool::with_threads(1);
+        let consumed = consume_body(result.unwrap().into_body(), &pool, |mut files| {
             let mut text = String::new();
             files.read_to_string(&mut text).map_err(ArchiveError::Stream)?;
             assert_eq!(text, "kept");
             Ok(())
         });
-        let sent = async {
+        let send_body = async {
             tokio::time::advance(2 * STALL_TIMEOUT).await;
-            theirs.write_all(b"kept").await.unwrap();
+            server.write_all(b"kept").await.unwrap();
         };
-        let (consumed, ()) = tokio::join!(consumed, sent);
+        let (consumed, ()) = tokio::join!(consumed, send_body);
         consumed.unwrap();
     }
 }

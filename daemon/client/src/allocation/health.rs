@@ -5,8 +5,8 @@
 
 use nomadd_model::{Duration, TaskStatus, Time, UpdateStrategy};
 
-use crate::allocation::rules::Role;
-use crate::allocation::task::{TaskMachine, shift};
+use crate::allocation::rules::LifecycleRole;
+use crate::allocation::task::{TaskMachine, shift_time};
 
 /// The parameters of a health evaluation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,17 +18,17 @@ pub struct HealthRules {
     /// The configured duration behind `deadline`, for messages.
     pub healthy_deadline: Duration,
     /// Since when all checks have passed; `None` while one does not.
-    pub checks_since: Option<Time>,
+    pub checks_passing_since: Option<Time>,
 }
 
 impl HealthRules {
     /// The rules of an `update` block for an allocation that started at `start_time`; `None` for manual health checks.
-    pub fn of(update: &UpdateStrategy, start_time: Time) -> Option<Self> {
+    pub fn from_update(update: &UpdateStrategy, start_time: Time) -> Option<Self> {
         (update.health_check != "manual").then(|| Self {
             min_healthy: update.min_healthy_time,
             deadline: start_time.plus(update.healthy_deadline),
             healthy_deadline: update.healthy_deadline,
-            checks_since: Some(Time(0)),
+            checks_passing_since: Some(Time(0)),
         })
     }
 }
@@ -47,9 +47,9 @@ pub struct ChecksHealth {
 impl ChecksHealth {
     /// Records the services that are currently unhealthy.
     pub fn observe(&mut self, unhealthy: Vec<String>, now: Time) {
-        let before = std::mem::replace(&mut self.unhealthy, unhealthy);
-        if !before.is_empty() {
-            (self.last_unhealthy, self.since) = (before, now);
+        let previous = std::mem::replace(&mut self.unhealthy, unhealthy);
+        if !previous.is_empty() {
+            (self.last_unhealthy, self.since) = (previous, now);
         }
     }
 
@@ -59,14 +59,15 @@ impl ChecksHealth {
     }
 
     /// Shifts the stored time after a step of the wall clock.
-    pub fn adjust_for_clock_step(&mut self, by: Duration) {
-        shift(&mut self.since, by);
+    pub fn adjust_for_clock_step(&mut self, step: Duration) {
+        shift_time(&mut self.since, step);
     }
 
     /// The message for checks that have not passed for long enough by the deadline.
     pub fn unhealthy_reason(&self, rules: &HealthRules, now: Time) -> Option<String> {
         let services = if self.unhealthy.is_empty() { &self.last_unhealthy } else { &self.unhealthy };
-        let misses_deadline = rules.checks_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
+        let misses_deadline =
+            rules.checks_passing_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
         (misses_deadline && now >= rules.deadline && !services.is_empty())
             .then(|| format!("Services not healthy by deadline: {}", services.join(", ")))
     }
@@ -88,13 +89,13 @@ pub enum Health {
 
 /// Evaluates the health of an allocation's tasks.
 pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachine>, now: Time) -> Health {
-    let mut since = rules.checks_since;
+    let mut since = rules.checks_passing_since;
     for task in tasks {
         let state = task.state();
         match (task.rules().role, state.state) {
-            (Role::Poststop, _) => {}
+            (LifecycleRole::Poststop, _) => {}
             _ if state.failed => return Health::Unhealthy,
-            (Role::Prestart | Role::Poststart, TaskStatus::Dead) => {}
+            (LifecycleRole::Prestart | LifecycleRole::Poststart, TaskStatus::Dead) => {}
             (_, TaskStatus::Dead) => return Health::Unhealthy,
             (_, TaskStatus::Running) => since = since.map(|since| since.max(state.started_at)),
             (_, TaskStatus::Pending) => since = None,
@@ -113,10 +114,10 @@ pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMac
 pub fn unhealthy_reason(rules: &HealthRules, task: &TaskMachine) -> Option<String> {
     let (state, healthy_deadline) = (task.state(), rules.healthy_deadline);
     match (task.rules().role, state.state) {
-        (Role::Poststop, _) => None,
+        (LifecycleRole::Poststop, _) => None,
         _ if state.failed => Some("Unhealthy because of failed task".to_owned()),
         (_, TaskStatus::Pending) => Some(format!("Task not running by healthy_deadline of {healthy_deadline}")),
-        (Role::Prestart | Role::Poststart, TaskStatus::Dead) => None,
+        (LifecycleRole::Prestart | LifecycleRole::Poststart, TaskStatus::Dead) => None,
         (_, TaskStatus::Dead) => Some("Unhealthy because of dead task".to_owned()),
         (_, TaskStatus::Running) if state.started_at.plus(rules.min_healthy) > rules.deadline => {
             let min_healthy_time = rules.min_healthy;

@@ -4,9 +4,9 @@ use nomadd_driver::Registry;
 use nomadd_model::{AllocatedTaskResources, Node, Task};
 use nomadd_supervisor::{Limits, signals};
 
-use crate::allocation::task::{Recoverability, StartFailure, Step};
+use crate::allocation::task::{Recoverability, StartFailure, StartStep};
 use crate::environment::core_list;
-use crate::fingerprint::parse_list;
+use crate::fingerprint::parse_core_list;
 
 /// The signal that stops a task: the job's, or its driver's default.
 pub fn kill_signal(task: &Task) -> Result<i32, StartFailure> {
@@ -14,7 +14,7 @@ pub fn kill_signal(task: &Task) -> Result<i32, StartFailure> {
         if task.kill_signal.is_empty() { Registry::default_kill_signal(&task.driver) } else { &task.kill_signal };
     signals::number(name).ok_or_else(|| {
         let message = format!("unknown kill_signal {name:?}; a name such as SIGTERM is expected");
-        StartFailure::new(Step::Validation, message, Recoverability::Fatal)
+        StartFailure::new(StartStep::Validation, message, Recoverability::Fatal)
     })
 }
 
@@ -24,7 +24,7 @@ pub fn cpu_shares(resources: &AllocatedTaskResources) -> u64 {
 }
 
 /// The limits of a task whose allocation has `allocation_shares` in total.
-pub fn limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: &Node) -> Limits {
+pub fn task_limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: &Node) -> Limits {
     let bytes = |megabytes: i64| u64::try_from(megabytes).ok().filter(|mb| *mb > 0).map(|mb| mb << 20);
     let AllocatedTaskResources { cpu, memory, devices: _, networks: _ } = resources;
     Limits {
@@ -40,13 +40,14 @@ pub fn limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: 
 }
 
 /// An error message if cores reserved for the task are unavailable. The kernel would otherwise let it run on any core.
-pub fn lost_cores(resources: &AllocatedTaskResources, node: &Node) -> Option<String> {
+pub fn missing_cores_error(resources: &AllocatedTaskResources, node: &Node) -> Option<String> {
     let usable = &node.node_resources.cpu.reservable_cpu_cores;
-    let lost: Vec<u16> = resources.cpu.reserved_cores.iter().copied().filter(|core| !usable.contains(core)).collect();
-    let (lost, usable) = (core_list(&lost), core_list(usable));
-    (!lost.is_empty()).then(|| {
+    let missing: Vec<u16> =
+        resources.cpu.reserved_cores.iter().copied().filter(|core| !usable.contains(core)).collect();
+    let (missing, usable) = (core_list(&missing), core_list(usable));
+    (!missing.is_empty()).then(|| {
         format!(
-            "cores {lost} are reserved for the task, but only {usable:?} are reservable on this node: the host has \
+            "cores {missing} are reserved for the task, but only {usable:?} are reservable on this node: the host has \
              lost cores, or client.reserved.cores or client.reservable_cores has changed; a new allocation gets \
              other cores"
         )
@@ -59,9 +60,9 @@ pub fn allowed_cores(requested: Option<String>, node: &Node) -> Option<String> {
     if node.reserved_resources.cpu.reserved_cpu_cores.is_empty() || usable.is_empty() {
         return requested;
     }
-    let requested = requested.as_deref().and_then(parse_list).unwrap_or_default();
-    let both: Vec<u16> = usable.iter().copied().filter(|core| requested.contains(core)).collect();
-    Some(core_list(if both.is_empty() { usable } else { &both }))
+    let requested = requested.as_deref().and_then(parse_core_list).unwrap_or_default();
+    let intersection: Vec<u16> = usable.iter().copied().filter(|core| requested.contains(core)).collect();
+    Some(core_list(if intersection.is_empty() { usable } else { &intersection }))
 }
 
 /// The MHz that one core of the node counts as in scheduling.
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn no_process_runs_on_cores_that_the_agent_reserves() {
+    fn allowed_cores_exclude_those_reserved_by_the_agent() {
         let reserving_node = node(&[1, 2, 3], &[0]);
         for (requested, expected) in [(None, "1-3"), (Some("2"), "2"), (Some("0-1"), "1"), (Some("0"), "1-3")] {
             assert_eq!(
@@ -95,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn a_task_does_not_start_where_a_core_is_missing_that_is_reserved_for_it() {
+    fn missing_reserved_cores_are_reported() {
         let mut resources = AllocatedTaskResources::default();
         resources.cpu.reserved_cores = vec![1, 2, 3];
-        assert_eq!(lost_cores(&resources, &node(&[0, 1, 2, 3], &[])), None);
-        let lost = lost_cores(&resources, &node(&[0, 1], &[])).unwrap();
-        assert!(lost.starts_with("cores 2-3 are reserved for the task"), "{lost}");
+        assert_eq!(missing_cores_error(&resources, &node(&[0, 1, 2, 3], &[])), None);
+        let error = missing_cores_error(&resources, &node(&[0, 1], &[])).unwrap();
+        assert!(error.starts_with("cores 2-3 are reserved for the task"), "{error}");
     }
 }

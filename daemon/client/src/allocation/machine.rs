@@ -14,10 +14,10 @@ use nomadd_model::{
     TaskEventKind as Kind, TaskState, TaskStatus, Text, Time, api_struct, detail, string_enum,
 };
 
-use self::force_stop::Force;
+use self::force_stop::ForceStopState;
 use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
-use crate::allocation::rules::{GroupRules, HealthPurpose, Role, Rules};
-use crate::allocation::task::{Action, Input, KillMode, Phase, RestartMode, StoredTask, TaskMachine, shift};
+use crate::allocation::rules::{GroupRules, HealthPurpose, LifecycleRole, TaskRules};
+use crate::allocation::task::{Action, KillMode, Phase, RestartMode, StoredTask, TaskInput, TaskMachine, shift_time};
 
 string_enum! {
     /// Why the tasks of an allocation are being stopped.
@@ -47,7 +47,7 @@ string_enum! {
         /// Stopping the leader task.
         Leader = "leader",
         /// Stopping the tasks that are not sidecars.
-        Others = "others",
+        NonSidecars = "others",
         /// Stopping the sidecars.
         Sidecars = "sidecars",
         /// Done; poststop tasks may run.
@@ -63,7 +63,7 @@ api_struct! {
         pub cause: StopCause = "Cause",
         pub stage: StopStage = "Stage",
         pub delay_until: Time = "Until",
-        pub kill: bool = "Hurry",
+        pub kill_immediately: bool = "Hurry",
         pub health: Option<AllocDeploymentStatus> = "Health",
         /// It was stopped by a host shutdown, and restarts once the servers confirm it.
         pub suspended: bool = "PutOff",
@@ -81,14 +81,14 @@ impl StoredProgress {
 #[derive(Clone, Debug, PartialEq)]
 pub enum AllocationInput {
     /// Starts the allocation. Earlier waiting does not count towards its deadlines.
-    Begin,
+    Start,
     /// Marks the allocation as terminal while nothing runs, with the final task states that the servers have, if any.
     Abandon(SmallMap<Text, TaskState>),
     /// An input for one task.
-    Task(Text, Input),
+    Task(Text, TaskInput),
     /// Adopted tasks, whose start may not have been persisted. They come in one input so that no task starts before all
     /// are known.
-    AdoptedTasks(Vec<(Text, Input)>),
+    AdoptedTasks(Vec<(Text, TaskInput)>),
     /// Stops the allocation.
     Stop(KillMode),
     /// Limits the poststop tasks of a stopping allocation to their `kill_timeout`.
@@ -139,19 +139,19 @@ pub struct AllocationMachine {
     cause: StopCause,
     stage: StopStage,
     delay_until: Time,
-    mode: KillMode,
+    kill_mode: KillMode,
     health: Option<AllocDeploymentStatus>,
     checks: ChecksHealth,
     suspended: bool,
     /// Not persisted: servers send the forced stop again after a restart of the agent.
-    force: Force,
+    force_stop_state: ForceStopState,
 }
 
 impl AllocationMachine {
     /// An allocation that was just received.
-    pub fn new(group: GroupRules, tasks: BTreeMap<Text, Rules>, now: Time) -> Self {
+    pub fn new(group: GroupRules, tasks: BTreeMap<Text, TaskRules>, now: Time) -> Self {
         let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskMachine::new(rules, now))).collect();
-        let (cause, stage, mode) = (StopCause::None, StopStage::None, KillMode::None);
+        let (cause, stage, kill_mode) = (StopCause::None, StopStage::None, KillMode::None);
         Self {
             group,
             tasks,
@@ -159,26 +159,34 @@ impl AllocationMachine {
             cause,
             stage,
             delay_until: Time(0),
-            mode,
+            kill_mode,
             health: None,
             checks: ChecksHealth::default(),
             suspended: false,
-            force: Force::None,
+            force_stop_state: ForceStopState::None,
         }
     }
 
     /// Restores a persisted allocation. A task without persisted state starts as new.
-    pub fn restored(group: GroupRules, rules: BTreeMap<Text, Rules>, stored: StoredProgress, now: Time) -> Self {
-        let StoredProgress { tasks: mut stored_tasks, start_time, cause, stage, delay_until, kill, health, suspended } =
-            stored;
+    pub fn restore(group: GroupRules, rules: BTreeMap<Text, TaskRules>, stored: StoredProgress, now: Time) -> Self {
+        let StoredProgress {
+            tasks: mut stored_tasks,
+            start_time,
+            cause,
+            stage,
+            delay_until,
+            kill_immediately,
+            health,
+            suspended,
+        } = stored;
         let restored = rules.into_iter().map(|(name, rules)| {
             let machine = match stored_tasks.remove(&name) {
-                Some(task) => TaskMachine::restored(rules, task),
+                Some(task) => TaskMachine::restore(rules, task),
                 None => TaskMachine::new(rules, now),
             };
             (name, machine)
         });
-        let mode = match (stage, kill) {
+        let kill_mode = match (stage, kill_immediately) {
             (StopStage::None, _) => KillMode::None,
             (_, true) => KillMode::Immediate,
             (_, false) => KillMode::Delayed,
@@ -190,16 +198,16 @@ impl AllocationMachine {
             cause,
             stage,
             delay_until,
-            mode,
+            kill_mode,
             health,
             checks: ChecksHealth::default(),
             suspended,
-            force: Force::None,
+            force_stop_state: ForceStopState::None,
         }
     }
 
     /// The state to persist.
-    pub fn stored(&self) -> StoredProgress {
+    pub fn to_stored(&self) -> StoredProgress {
         let Self {
             group: _,
             tasks,
@@ -207,11 +215,11 @@ impl AllocationMachine {
             cause,
             stage,
             delay_until,
-            mode,
+            kill_mode,
             health,
             checks: _,
             suspended,
-            force: _,
+            force_stop_state: _,
         } = self;
         StoredProgress {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
@@ -219,14 +227,14 @@ impl AllocationMachine {
             cause: *cause,
             stage: *stage,
             delay_until: *delay_until,
-            kill: *mode == KillMode::Immediate,
+            kill_immediately: *kill_mode == KillMode::Immediate,
             health: health.clone(),
             suspended: *suspended,
         }
     }
 
     /// Applies the rules of an in-place update, and restarts the health evaluation.
-    pub fn replace_rules(&mut self, group: GroupRules, mut rules: BTreeMap<Text, Rules>, now: Time) {
+    pub fn replace_rules(&mut self, group: GroupRules, mut rules: BTreeMap<Text, TaskRules>, now: Time) {
         self.group = group;
         for (name, task) in &mut self.tasks {
             if let Some(rules) = rules.remove(name) {
@@ -283,27 +291,31 @@ impl AllocationMachine {
         self.suspended = false;
     }
     /// The states of the tasks as servers see them.
-    pub fn states(&self) -> BTreeMap<Text, TaskState> {
+    pub fn task_states(&self) -> BTreeMap<Text, TaskState> {
         self.tasks.iter().map(|(name, task)| (name.clone(), task.state().clone())).collect()
     }
 
     /// The client status and its description.
     pub fn status(&self) -> (ClientStatus, &'static str) {
-        let any = |wanted: TaskStatus| self.tasks.values().any(|task| task.state().state == wanted);
+        let any_task_is =
+            |status_filter: TaskStatus| self.tasks.values().any(|task| task.state().state == status_filter);
         if self.suspended {
             (ClientStatus::Pending, "The host was shut down; the tasks restart after it boots")
         } else if self.cause == StopCause::HostShutdown {
             // During a host shutdown the allocation is neither failed nor complete, whatever its tasks do.
-            let status = if any(TaskStatus::Running) { ClientStatus::Running } else { ClientStatus::Pending };
+            let status = if any_task_is(TaskStatus::Running) { ClientStatus::Running } else { ClientStatus::Pending };
             (status, "The host is shutting down")
         } else if self.tasks.values().any(TaskMachine::has_failed) {
             // This precedes the `max_run_duration` case, because only a failed allocation is rescheduled.
             (ClientStatus::Failed, "Failed tasks")
-        } else if self.cause == StopCause::MaxRunExceeded && !any(TaskStatus::Running) && !any(TaskStatus::Pending) {
+        } else if self.cause == StopCause::MaxRunExceeded
+            && !any_task_is(TaskStatus::Running)
+            && !any_task_is(TaskStatus::Pending)
+        {
             (ClientStatus::Complete, MAX_RUN_DURATION_EXCEEDED)
-        } else if any(TaskStatus::Running) {
+        } else if any_task_is(TaskStatus::Running) {
             (ClientStatus::Running, "Tasks are running")
-        } else if any(TaskStatus::Pending) {
+        } else if any_task_is(TaskStatus::Pending) {
             (ClientStatus::Pending, "No tasks have started")
         } else {
             (ClientStatus::Complete, "All tasks have completed")
@@ -318,10 +330,10 @@ impl AllocationMachine {
         let tasks = self.tasks.values().filter_map(TaskMachine::deadline);
         let delay = (self.stage == StopStage::Delay).then_some(self.delay_until);
         // `max_run_duration` has no effect while the tasks are already stopping.
-        let is_idle = matches!(self.stage, StopStage::None | StopStage::Done);
-        let limit_applies = self.cause != StopCause::MaxRunExceeded && is_idle && !self.is_done();
+        let outside_stop_sequence = matches!(self.stage, StopStage::None | StopStage::Done);
+        let limit_applies = self.cause != StopCause::MaxRunExceeded && outside_stop_sequence && !self.is_done();
         let max_run_deadline = self.max_run_time_limit().filter(|_| limit_applies);
-        let health = self.evaluate(now).map(|(_, health)| match health {
+        let health = self.evaluate_health(now).map(|(_, health)| match health {
             Health::Undecided { recheck_at } => recheck_at,
             // The health changed since the last input and is not recorded yet.
             Health::Healthy | Health::Unhealthy => now,
@@ -330,25 +342,27 @@ impl AllocationMachine {
     }
 
     /// Shifts the stored times after a step of the wall clock, so that ages and remaining delays stay the same.
-    pub fn adjust_for_clock_step(&mut self, by: Duration) {
-        shift(&mut self.start_time, by);
-        shift(&mut self.delay_until, by);
-        if let Force::Since(since) = &mut self.force {
-            shift(since, by);
+    pub fn adjust_for_clock_step(&mut self, step: Duration) {
+        shift_time(&mut self.start_time, step);
+        shift_time(&mut self.delay_until, step);
+        if let ForceStopState::ActiveSince(since) = &mut self.force_stop_state {
+            shift_time(since, step);
         }
-        self.checks.adjust_for_clock_step(by);
-        self.tasks.values_mut().for_each(|task| task.adjust_for_clock_step(by));
+        self.checks.adjust_for_clock_step(step);
+        self.tasks.values_mut().for_each(|task| task.adjust_for_clock_step(step));
     }
 
     /// Handles an input and returns the actions to perform.
     pub fn handle(&mut self, input: AllocationInput, now: Time, seed: u64) -> Vec<TaskAction> {
         let mut actions = Vec::new();
         match input {
-            AllocationInput::Begin => self.start_time = now,
+            AllocationInput::Start => self.start_time = now,
             AllocationInput::Abandon(server_states) => self.abandon(&server_states, now),
-            AllocationInput::Task(name, input) => self.task(&name, input, now, seed, &mut actions),
-            AllocationInput::AdoptedTasks(found) => {
-                found.into_iter().for_each(|(name, input)| self.task(&name, input, now, seed, &mut actions));
+            AllocationInput::Task(name, input) => self.handle_task_input(&name, input, now, seed, &mut actions),
+            AllocationInput::AdoptedTasks(adopted) => {
+                adopted
+                    .into_iter()
+                    .for_each(|(name, input)| self.handle_task_input(&name, input, now, seed, &mut actions));
                 return actions;
             }
             // Its poststop tasks ran at the host shutdown, and nothing has run since.
@@ -367,39 +381,39 @@ impl AllocationMachine {
             AllocationInput::Resume => {
                 (self.suspended, self.start_time, self.delay_until) = (false, now, self.delay_until.min(now));
                 self.tasks.values_mut().for_each(|task| task.resume(now));
-                if self.stage == StopStage::None && self.any_alive(|rules| rules.role == Role::Main) {
+                if self.stage == StopStage::None && self.any_alive(|rules| rules.role == LifecycleRole::Main) {
                     // Prestart tasks rerun after a power loss too, because their output may not have reached the disk.
                     self.tasks.values_mut().for_each(TaskMachine::suspend);
                 }
             }
-            AllocationInput::Restart(which) => {
+            AllocationInput::Restart(task_name) => {
                 let reason = "User requested task to restart";
-                self.restart(which.as_ref(), reason, RestartMode::Requested, now, seed, &mut actions);
+                self.restart(task_name.as_ref(), reason, RestartMode::Requested, now, seed, &mut actions);
             }
-            AllocationInput::HookRestart(which, reason, mode) if !self.is_stopping() => {
-                self.restart(which.as_ref(), &reason, mode, now, seed, &mut actions);
+            AllocationInput::HookRestart(task_name, reason, mode) if !self.is_stopping() => {
+                self.restart(task_name.as_ref(), &reason, mode, now, seed, &mut actions);
             }
             AllocationInput::HookRestart(..) => {}
             AllocationInput::HookKill(name, reason) => self.fail_task(&name, reason, now, seed, &mut actions),
             AllocationInput::Event(name, event) => {
-                self.record(name.as_ref(), &event);
+                self.record_event(name.as_ref(), &event);
                 return actions;
             }
             AllocationInput::RestartAll => self.restart_all(now, seed, &mut actions),
             AllocationInput::Signaled(name, signal) => {
                 if let Some(task) = self.tasks.get_mut(&name) {
-                    task.event(TaskEvent::new(Kind::Signaling, now).with(detail::TASK_SIGNAL, signal));
+                    task.emit_event(TaskEvent::new(Kind::Signaling, now).with_detail(detail::TASK_SIGNAL, signal));
                 }
             }
             AllocationInput::DriverEvent(name, message, image) => {
                 if let Some(task) = self.tasks.get_mut(&name) {
-                    let event = TaskEvent::new(Kind::DriverMessage, now).with(detail::DRIVER_MESSAGE, message);
-                    task.event(if image.is_empty() { event } else { event.with("image", image) });
+                    let event = TaskEvent::new(Kind::DriverMessage, now).with_detail(detail::DRIVER_MESSAGE, message);
+                    task.emit_event(if image.is_empty() { event } else { event.with_detail("image", image) });
                 }
             }
             AllocationInput::Reconnected => self.emit_to_live_tasks(&TaskEvent::new(Kind::ClientReconnected, now)),
             AllocationInput::SetupMessage(text) => {
-                self.emit_to_live_tasks(&TaskEvent::new(Kind::Setup, now).with(detail::MESSAGE, text));
+                self.emit_to_live_tasks(&TaskEvent::new(Kind::Setup, now).with_detail(detail::MESSAGE, text));
                 return actions;
             }
             AllocationInput::SetupFailed(error) => {
@@ -412,8 +426,8 @@ impl AllocationMachine {
             // Nothing starts before the servers confirm it; overdue timers fire after that.
             AllocationInput::Tick if self.suspended => {}
             AllocationInput::Tick => {
-                for name in self.names(|_, task| task.deadline().is_some_and(|deadline| deadline <= now)) {
-                    self.task(&name, Input::Tick, now, seed, &mut actions);
+                for name in self.task_names_where(|_, task| task.deadline().is_some_and(|deadline| deadline <= now)) {
+                    self.handle_task_input(&name, TaskInput::Tick, now, seed, &mut actions);
                 }
             }
         }
@@ -431,15 +445,19 @@ impl AllocationMachine {
         let Some(task) = self.tasks.get_mut(name).filter(|task| !task.is_dead() && !task.is_being_killed()) else {
             return;
         };
-        task.event(TaskEvent::new(Kind::HookFailed, now).with(detail::MESSAGE, &reason).with(detail::FAILS_TASK, true));
-        self.task(name, Input::Kill { reason, mode: KillMode::Delayed }, now, seed, actions);
+        task.emit_event(
+            TaskEvent::new(Kind::HookFailed, now)
+                .with_detail(detail::MESSAGE, &reason)
+                .with_detail(detail::FAILS_TASK, true),
+        );
+        self.handle_task_input(name, TaskInput::Kill { reason, mode: KillMode::Delayed }, now, seed, actions);
     }
 
     /// An event for no particular task goes to those that are not dead, or to all once the allocation is terminal.
-    fn record(&mut self, name: Option<&Text>, event: &TaskEvent) {
+    fn record_event(&mut self, name: Option<&Text>, event: &TaskEvent) {
         match name {
-            Some(name) => self.tasks.get_mut(name).into_iter().for_each(|task| task.event(event.clone())),
-            None if self.is_done() => self.tasks.values_mut().for_each(|task| task.event(event.clone())),
+            Some(name) => self.tasks.get_mut(name).into_iter().for_each(|task| task.emit_event(event.clone())),
+            None if self.is_done() => self.tasks.values_mut().for_each(|task| task.emit_event(event.clone())),
             None => self.emit_to_live_tasks(event),
         }
     }
@@ -458,16 +476,23 @@ impl AllocationMachine {
             return;
         }
         self.tasks.values_mut().for_each(TaskMachine::suspend);
-        (self.cause, self.stage, self.mode, self.delay_until) =
+        (self.cause, self.stage, self.kill_mode, self.delay_until) =
             (StopCause::None, StopStage::None, KillMode::None, Time(0));
         self.suspended = true;
     }
 
-    fn names(&self, wanted: impl Fn(&Text, &TaskMachine) -> bool) -> Vec<Text> {
-        self.tasks.iter().filter(|(name, task)| wanted(name, task)).map(|(name, _)| name.clone()).collect()
+    fn task_names_where(&self, predicate: impl Fn(&Text, &TaskMachine) -> bool) -> Vec<Text> {
+        self.tasks.iter().filter(|(name, task)| predicate(name, task)).map(|(name, _)| name.clone()).collect()
     }
 
-    fn task(&mut self, name: &Text, input: Input, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+    fn handle_task_input(
+        &mut self,
+        name: &Text,
+        input: TaskInput,
+        now: Time,
+        seed: u64,
+        actions: &mut Vec<TaskAction>,
+    ) {
         let Some(task) = self.tasks.get_mut(name) else { return };
         match task.handle(input, now, seed) {
             // The task waits until the servers confirm the allocation, and then starts in lifecycle order.
@@ -497,11 +522,11 @@ impl AllocationMachine {
     fn alive_count(&self) -> usize {
         self.tasks.values().filter(|task| !task.is_dead()).count()
     }
-    fn any_alive(&self, wanted: impl Fn(&Rules) -> bool) -> bool {
-        self.tasks.values().any(|task| !task.is_dead() && wanted(task.rules()))
+    fn any_alive(&self, predicate: impl Fn(&TaskRules) -> bool) -> bool {
+        self.tasks.values().any(|task| !task.is_dead() && predicate(task.rules()))
     }
     fn max_run_time_limit(&self) -> Option<Time> {
-        self.group.max_run.filter(|max_run| max_run.0 > 0).map(|max_run| self.start_time.plus(max_run))
+        self.group.max_run_duration.filter(|max_run| max_run.0 > 0).map(|max_run| self.start_time.plus(max_run))
     }
 
     fn check_stop_conditions(&mut self, now: Time) {
@@ -513,45 +538,50 @@ impl AllocationMachine {
             self.begin_stop(StopCause::MaxRunExceeded, KillMode::Delayed, now);
             return;
         }
-        if self.stage == StopStage::Done || !self.any_alive(|rules| rules.role != Role::Poststop) {
+        if self.stage == StopStage::Done || !self.any_alive(|rules| rules.role != LifecycleRole::Poststop) {
             return;
         }
-        let failed = self.tasks.iter().find(|(_, task)| task.has_failed() && task.rules().role != Role::Poststop);
+        let failed =
+            self.tasks.iter().find(|(_, task)| task.has_failed() && task.rules().role != LifecycleRole::Poststop);
         if let Some((name, _)) = failed {
             let failed = name.clone();
-            self.emit_to_live_tasks(&TaskEvent::new(Kind::SiblingFailed, now).with(detail::FAILED_SIBLING, &failed));
+            self.emit_to_live_tasks(
+                &TaskEvent::new(Kind::SiblingFailed, now).with_detail(detail::FAILED_SIBLING, &failed),
+            );
             self.begin_stop(StopCause::SiblingFailed, KillMode::Delayed, now);
         } else if self.tasks.values().any(|task| task.rules().leader && task.is_dead()) {
             self.emit_to_live_tasks(&TaskEvent::new(Kind::LeaderDead, now));
             self.begin_stop(StopCause::LeaderDead, KillMode::Delayed, now);
-        } else if !self.any_alive(|rules| !rules.role.is_sidecar() && rules.role != Role::Poststop) {
+        } else if !self.any_alive(|rules| !rules.role.is_sidecar() && rules.role != LifecycleRole::Poststop) {
             self.emit_to_live_tasks(&TaskEvent::new(Kind::MainDead, now));
             self.begin_stop(StopCause::MainDead, KillMode::Delayed, now);
         }
     }
 
     fn emit_to_live_tasks(&mut self, event: &TaskEvent) {
-        let living = self.tasks.values_mut().filter(|task| !task.is_dead() && task.rules().role != Role::Poststop);
-        living.for_each(|task| task.event(event.clone()));
+        let live_tasks =
+            self.tasks.values_mut().filter(|task| !task.is_dead() && task.rules().role != LifecycleRole::Poststop);
+        live_tasks.for_each(|task| task.emit_event(event.clone()));
     }
 
     /// Begins the stop sequence.
     fn begin_stop(&mut self, cause: StopCause, mode: KillMode, now: Time) {
         if mode == KillMode::Immediate {
-            self.mode = KillMode::Immediate;
+            self.kill_mode = KillMode::Immediate;
         }
         if self.stage != StopStage::None {
             return;
         }
         (self.cause, self.stage) = (cause, StopStage::Delay);
-        if self.mode == KillMode::None {
-            self.mode = mode;
+        if self.kill_mode == KillMode::None {
+            self.kill_mode = mode;
         }
         let delay = self.group.shutdown_delay;
         self.delay_until = now.plus(delay);
         if delay.0 > 0 {
-            let kind = if self.mode == KillMode::Immediate { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
-            self.emit_to_live_tasks(&TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
+            let kind =
+                if self.kill_mode == KillMode::Immediate { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
+            self.emit_to_live_tasks(&TaskEvent::new(kind, now).with_detail(detail::DELAY, delay.as_nanos()));
         }
     }
 
@@ -567,31 +597,32 @@ impl AllocationMachine {
             match self.stage {
                 StopStage::None | StopStage::Done => return,
                 StopStage::Delay => {
-                    if self.mode != KillMode::Immediate && now < self.delay_until && self.alive_count() > 0 {
+                    if self.kill_mode != KillMode::Immediate && now < self.delay_until && self.alive_count() > 0 {
                         return;
                     }
                     self.stage = StopStage::Leader;
                 }
                 StopStage::Leader => {
-                    self.kill(reason, |rules| rules.leader, now, seed, actions);
+                    self.kill_tasks_where(reason, |rules| rules.leader, now, seed, actions);
                     if self.any_alive(|rules| rules.leader) {
                         return;
                     }
-                    self.stage = StopStage::Others;
+                    self.stage = StopStage::NonSidecars;
                 }
-                StopStage::Others => {
-                    let others = |rules: &Rules| !rules.role.is_sidecar() && rules.role != Role::Poststop;
-                    self.kill(reason, others, now, seed, actions);
-                    if self.any_alive(others) {
+                StopStage::NonSidecars => {
+                    let is_non_sidecar =
+                        |rules: &TaskRules| !rules.role.is_sidecar() && rules.role != LifecycleRole::Poststop;
+                    self.kill_tasks_where(reason, is_non_sidecar, now, seed, actions);
+                    if self.any_alive(is_non_sidecar) {
                         return;
                     }
                     self.stage = StopStage::Sidecars;
                 }
                 StopStage::Sidecars => {
                     let max_run_exceeded = self.cause == StopCause::MaxRunExceeded;
-                    let remaining = move |rules: &Rules| rules.role.is_sidecar() || max_run_exceeded;
-                    self.kill(reason, remaining, now, seed, actions);
-                    if self.any_alive(remaining) {
+                    let is_remaining = move |rules: &TaskRules| rules.role.is_sidecar() || max_run_exceeded;
+                    self.kill_tasks_where(reason, is_remaining, now, seed, actions);
+                    if self.any_alive(is_remaining) {
                         return;
                     }
                     self.stage = StopStage::Done;
@@ -600,61 +631,61 @@ impl AllocationMachine {
         }
     }
 
-    fn kill(
+    fn kill_tasks_where(
         &mut self,
         reason: &str,
-        wanted: impl Fn(&Rules) -> bool,
+        predicate: impl Fn(&TaskRules) -> bool,
         now: Time,
         seed: u64,
         actions: &mut Vec<TaskAction>,
     ) {
-        let mode = self.mode;
-        for name in self.names(|_, task| !task.is_dead() && wanted(task.rules())) {
-            self.task(&name, Input::Kill { reason: reason.to_owned(), mode }, now, seed, actions);
+        let mode = self.kill_mode;
+        for name in self.task_names_where(|_, task| !task.is_dead() && predicate(task.rules())) {
+            self.handle_task_input(&name, TaskInput::Kill { reason: reason.to_owned(), mode }, now, seed, actions);
         }
     }
 
     /// Starts every waiting task that the lifecycle allows, and returns whether there was one.
     fn start_ready_tasks(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) -> bool {
-        let with_role = |role: Role| self.tasks.values().filter(move |task| task.rules().role == role);
-        let prestarted = with_role(Role::Prestart).all(TaskMachine::has_succeeded)
-            && with_role(Role::PrestartSidecar).all(|task| task.state().state == TaskStatus::Running);
-        let started = with_role(Role::Main).all(|task| task.state().started_at.0 != 0);
-        let only_poststop_left = !self.any_alive(|rules| rules.role != Role::Poststop);
+        let with_role = |role: LifecycleRole| self.tasks.values().filter(move |task| task.rules().role == role);
+        let prestart_done = with_role(LifecycleRole::Prestart).all(TaskMachine::has_succeeded)
+            && with_role(LifecycleRole::PrestartSidecar).all(|task| task.state().state == TaskStatus::Running);
+        let main_started = with_role(LifecycleRole::Main).all(|task| task.state().started_at.0 != 0);
+        let only_poststop_left = !self.any_alive(|rules| rules.role != LifecycleRole::Poststop);
         // A rerun starts only when all old processes have exited, because a prestart task may change files that a main
         // task still uses.
         let is_stopping = self.stage != StopStage::None || self.tasks.values().any(TaskMachine::will_rerun);
-        let ready = self.names(|_, task| {
+        let ready = self.task_names_where(|_, task| {
             let may_start = match task.rules().role {
-                Role::Prestart | Role::PrestartSidecar => !is_stopping,
-                Role::Main => !is_stopping && prestarted,
-                Role::Poststart | Role::PoststartSidecar => !is_stopping && started,
-                Role::Poststop => only_poststop_left && self.cause != StopCause::MaxRunExceeded,
+                LifecycleRole::Prestart | LifecycleRole::PrestartSidecar => !is_stopping,
+                LifecycleRole::Main => !is_stopping && prestart_done,
+                LifecycleRole::Poststart | LifecycleRole::PoststartSidecar => !is_stopping && main_started,
+                LifecycleRole::Poststop => only_poststop_left && self.cause != StopCause::MaxRunExceeded,
             };
             may_start && task.phase() == Phase::Waiting
         });
         for name in &ready {
-            self.task(name, Input::Begin, now, seed, actions);
+            self.handle_task_input(name, TaskInput::Start, now, seed, actions);
         }
         !ready.is_empty()
     }
 
-    fn evaluate(&self, now: Time) -> Option<(HealthRules, Health)> {
+    fn evaluate_health(&self, now: Time) -> Option<(HealthRules, Health)> {
         // A host shutdown does not make an allocation unhealthy.
         let is_host_shutdown = self.suspended || self.cause == StopCause::HostShutdown;
         if is_host_shutdown || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
             return None;
         }
-        let mut rules = HealthRules::of(self.group.health.as_ref()?, self.start_time)?;
+        let mut rules = HealthRules::from_update(self.group.health.as_ref()?, self.start_time)?;
         if self.waits_for_checks() {
-            rules.checks_since = self.checks.passing_since();
+            rules.checks_passing_since = self.checks.passing_since();
         }
         let health = health::evaluate(&rules, self.tasks.values(), now);
         Some((rules, health))
     }
 
     fn update_health(&mut self, now: Time) {
-        let Some((rules, verdict)) = self.evaluate(now) else { return };
+        let Some((rules, verdict)) = self.evaluate_health(now) else { return };
         let healthy = match verdict {
             Health::Undecided { .. } => return,
             Health::Healthy => true,
@@ -671,7 +702,9 @@ impl AllocationMachine {
             if let Some(unhealthy_reason) =
                 health::unhealthy_reason(&rules, task).or(checks_reason.clone().filter(|_| is_running))
             {
-                task.event(TaskEvent::new(Kind::AllocUnhealthy, now).with(detail::MESSAGE, unhealthy_reason));
+                task.emit_event(
+                    TaskEvent::new(Kind::AllocUnhealthy, now).with_detail(detail::MESSAGE, unhealthy_reason),
+                );
             }
         }
     }

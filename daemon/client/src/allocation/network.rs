@@ -11,7 +11,7 @@ use std::time::Duration;
 use nomadd_driver::TaskNetwork;
 use nomadd_model::spec::DNSConfig;
 use nomadd_model::{AllocNetworkStatus, AllocatedResources, Job, NetworkResource, Node, Task, TaskGroup};
-use nomadd_network::ports::{Holder, Listeners, Protocol};
+use nomadd_network::ports::{Listeners, PortOwner, Protocol};
 use nomadd_network::{Attachment, Mode, PortMapping, Request, RestoredNetwork, chain};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_runtime::TaskKind;
@@ -20,27 +20,27 @@ use nomadd_text::error_chain;
 use serde_json::Value;
 
 pub use self::addresses::current_resources;
-use crate::allocation::shared::group_of;
+use crate::allocation::shared::job_and_group;
 use crate::config::PortBindScope;
 use crate::context::Context;
 use crate::environment::{Environment, has_own_network, port_map};
 
 /// The drivers whose tasks may have a network of their own in a group that uses the host's.
-const CONTAINERS: [&str; 3] = nomadd_driver::docker::NAMES;
+const CONTAINER_DRIVERS: [&str; 3] = nomadd_driver::docker::DRIVER_NAMES;
 /// The length of an allocation ID as text.
 const ID_LENGTH: usize = 36;
 /// The alias of the addresses that a port gets when the job names no host network.
 const DEFAULT_ALIAS: &str = "default";
 
 /// The network of a group that has to be set up, or for which files have to be written.
-pub fn network_of(group: &TaskGroup) -> Option<&NetworkResource> {
+pub fn group_network(group: &TaskGroup) -> Option<&NetworkResource> {
     group.networks.first().filter(|network| has_own_network(group) || network.dns.is_some())
 }
 
 /// The request to `nomadd-network`; `None` when the group uses the host's network unchanged.
-fn request(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Option<Request> {
-    let (job, group) = group_of(assigned)?;
-    let network = network_of(group)?;
+fn build_request(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Option<Request> {
+    let (job, group) = job_and_group(assigned)?;
+    let network = group_network(group)?;
     let allocation = &assigned.allocation;
     let mode = match network.mode.as_str() {
         "" | "host" => Mode::Host,
@@ -53,10 +53,10 @@ fn request(context: &Context, assigned: &AssignedAllocation, environment: &Envir
         name => name,
     };
     let id = allocation.id.to_string();
-    let arguments = arguments(context, job, group, network, environment, &id);
+    let arguments = cni_arguments(context, job, group, network, environment, &id);
     Some(Request {
-        ports: mappings(&current_resources(context, assigned), context.config.network.port_bind_scope),
-        dns: network.dns.as_ref().map(|dns| interpolated(dns, environment)),
+        ports: port_mappings(&current_resources(context, assigned), context.config.network.port_bind_scope),
+        dns: network.dns.as_ref().map(|dns| interpolate_dns(dns, environment)),
         id,
         mode,
         arguments,
@@ -65,7 +65,7 @@ fn request(context: &Context, assigned: &AssignedAllocation, environment: &Envir
 }
 
 /// The CNI arguments: those that Nomad passes, and the job's own.
-fn arguments(
+fn cni_arguments(
     context: &Context,
     job: &Job,
     group: &TaskGroup,
@@ -87,21 +87,25 @@ fn arguments(
     // The job's arguments cannot override the agent's.
     let reserved_names: BTreeSet<&str> = agent_arguments.iter().map(|(name, _)| *name).collect();
     let job_arguments = job_arguments.iter().filter(|(name, _)| !reserved_names.contains(name.as_str()));
-    chain::arguments(
+    chain::format_cni_args(
         agent_arguments.into_iter().chain(job_arguments.map(|(name, value)| (name.as_str(), value.as_str()))),
     )
 }
 
-fn interpolated(dns: &DNSConfig, environment: &Environment) -> DNSConfig {
-    let all = |texts: &Option<Vec<String>>| {
+fn interpolate_dns(dns: &DNSConfig, environment: &Environment) -> DNSConfig {
+    let interpolate_all = |texts: &Option<Vec<String>>| {
         texts.as_ref().map(|texts| texts.iter().map(|text| environment.interpolate(text)).collect())
     };
     let DNSConfig { servers, searches, options } = dns;
-    DNSConfig { servers: all(servers), searches: all(searches), options: all(options) }
+    DNSConfig {
+        servers: interpolate_all(servers),
+        searches: interpolate_all(searches),
+        options: interpolate_all(options),
+    }
 }
 
 /// The TCP and UDP mappings of host ports into the namespace.
-fn mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> Vec<PortMapping> {
+fn port_mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> Vec<PortMapping> {
     let networks = &resources.shared.networks;
     let has_host_network = |label: &str| {
         let mut ports = networks.iter().flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
@@ -109,10 +113,12 @@ fn mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> V
     };
     let mut mappings = Vec::new();
     for port in &resources.shared.ports {
-        let inside = if port.to > 0 { port.to } else { port.value };
-        let (Ok(host_port), Ok(container_port)) = (u16::try_from(port.value), u16::try_from(inside)) else { continue };
-        let everywhere = port_bind_scope == PortBindScope::EveryAddress && !has_host_network(&port.label);
-        let host_ip = if everywhere { String::new() } else { port.host_ip.to_string() };
+        let target_port = if port.to > 0 { port.to } else { port.value };
+        let (Ok(host_port), Ok(container_port)) = (u16::try_from(port.value), u16::try_from(target_port)) else {
+            continue;
+        };
+        let binds_all_addresses = port_bind_scope == PortBindScope::AllAddresses && !has_host_network(&port.label);
+        let host_ip = if binds_all_addresses { String::new() } else { port.host_ip.to_string() };
         for protocol in ["tcp", "udp"] {
             let (protocol, host_ip) = (protocol.to_owned(), host_ip.clone());
             mappings.push(PortMapping { host_port, container_port, protocol, host_ip });
@@ -123,9 +129,9 @@ fn mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope) -> V
 
 /// Sets up the allocation's network, or reuses the one that an earlier agent set up.
 pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Result<(), String> {
-    let Some(request) = request(context, assigned, environment) else { return Ok(()) };
+    let Some(request) = build_request(context, assigned, environment) else { return Ok(()) };
     check_names(&request)?;
-    attach(context, assigned, &request, Scope::Group).await.map(drop)
+    attach(context, assigned, &request, NetworkScope::Group).await.map(drop)
 }
 
 /// These values go into `/etc/hosts` and `/etc/resolv.conf`, and may contain meta chosen by the user who dispatches the
@@ -149,7 +155,7 @@ fn check_names(request: &Request) -> Result<(), String> {
 
 /// Who uses a network.
 #[derive(Clone, Copy)]
-enum Scope {
+enum NetworkScope {
     /// The tasks of the group.
     Group,
     /// A single container.
@@ -161,23 +167,23 @@ async fn attach(
     context: &Context,
     assigned: &AssignedAllocation,
     request: &Request,
-    scope: Scope,
+    scope: NetworkScope,
 ) -> Result<Arc<Attachment>, String> {
     let networks = &context.networks;
     // A starting container is alone in its network, so the network can be recreated.
-    let is_outdated = matches!(scope, Scope::Container)
+    let is_outdated = matches!(scope, NetworkScope::Container)
         && addresses::is_outdated(&networks.ports(&request.id), &request.ports, &context.node());
     match networks.restore(&request.id) {
-        RestoredNetwork::Intact(attached) if !is_outdated => return Ok(attached),
-        RestoredNetwork::Nothing => {}
+        RestoredNetwork::Intact(attachment) if !is_outdated => return Ok(attachment),
+        RestoredNetwork::NotFound => {}
         // The host rebooted or changed its address, or the agent exited during the setup.
         RestoredNetwork::Intact(_) | RestoredNetwork::Broken => networks.detach(&request.id).await?,
     }
     let resources = current_resources(context, assigned);
     release_agent_ports(context, &resources).await;
     let (probed_resources, pool) = match scope {
-        Scope::Group => (resources, &context.pool),
-        Scope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.start_pool),
+        NetworkScope::Group => (resources, &context.pool),
+        NetworkScope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.start_pool),
     };
     if request.mode != Mode::Host {
         let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
@@ -188,11 +194,11 @@ async fn attach(
         }
     }
     remove_leftover_mappings(context, &request.ports).await?;
-    let attached = networks.attach(request).await.map_err(|error| {
+    let attachment = networks.attach(request).await.map_err(|error| {
         let reason = error_chain(&error);
         match scope {
-            Scope::Group => reason,
-            Scope::Container => {
+            NetworkScope::Group => reason,
+            NetworkScope::Container => {
                 format!(
                     "the container needs a network of its own: {reason}; set network_mode = \"host\" to run without \
                      one"
@@ -200,8 +206,8 @@ async fn attach(
             }
         }
     })?;
-    tracing::debug!(id = request.id, address = attached.address, "allocation network set up");
-    Ok(attached)
+    tracing::debug!(id = request.id, address = attachment.address, "allocation network set up");
+    Ok(attachment)
 }
 
 /// Has the agent close its DNS or catalog listener if the allocation holds that port.
@@ -218,11 +224,11 @@ pub async fn release_agent_ports(context: &Context, resources: &AllocatedResourc
 /// Tears down leftover networks that still map these ports.
 async fn remove_leftover_mappings(context: &Context, ports: &[PortMapping]) -> Result<(), String> {
     let numbers: BTreeSet<u16> = ports.iter().map(|port| port.host_port).collect();
-    for (id, port) in context.networks.leftovers_with_port(&numbers) {
+    for (id, port) in context.networks.pending_teardowns_with_port(&numbers) {
         context.networks.detach(&id).await.map_err(|reason| {
             format!(
                 "port {port} is still mapped to the network of allocation {}, which cannot be torn down: {reason}",
-                owner(&id)
+                allocation_id_of(&id)
             )
         })?;
     }
@@ -230,7 +236,7 @@ async fn remove_leftover_mappings(context: &Context, ports: &[PortMapping]) -> R
 }
 
 /// The ID of the allocation that owns a network. The ID of a container's own network has a suffix.
-pub fn owner(id: &str) -> &str {
+pub fn allocation_id_of(id: &str) -> &str {
     id.get(..ID_LENGTH).unwrap_or(id)
 }
 
@@ -240,47 +246,51 @@ pub async fn tear_down(context: &Arc<Context>, allocation: &str) {
     for id in context.networks.ids_with_prefix(allocation) {
         if let Err(reason) = context.networks.detach(&id).await {
             tracing::error!(id, reason, "cannot tear down an allocation's network; retrying");
-            let sweeping = Arc::clone(context);
-            let retry = async move { sweeping.networks.sweep(vec![id]).await };
+            let sweep_context = Arc::clone(context);
+            let retry = async move { sweep_context.networks.remove_unused(vec![id]).await };
             context.runtime.tasks.spawn(TaskKind::Background, retry);
         }
     }
 }
 
 /// The network of an allocation, when it has one of its own.
-pub fn current(context: &Context, assigned: &AssignedAllocation) -> Option<Arc<Attachment>> {
-    context.networks.current(&assigned.allocation.id.to_string())
+pub fn current_attachment(context: &Context, assigned: &AssignedAllocation) -> Option<Arc<Attachment>> {
+    context.networks.active(&assigned.allocation.id.to_string())
 }
 
 /// Sets up a network for one container in a host-network group, at the task's first start. It needs one if its ports
 /// have other numbers inside, or if it changes network settings. `config` is the task's interpolated configuration.
-pub async fn of_container(
+pub async fn set_up_container_network(
     context: &Context,
     assigned: &AssignedAllocation,
     task: &Task,
     config: &Value,
     dns: Option<DNSConfig>,
 ) -> Result<Option<Arc<Attachment>>, String> {
-    let Some((_, group)) = group_of(assigned) else { return Ok(None) };
+    let Some((_, group)) = job_and_group(assigned) else { return Ok(None) };
     let Some(ports) = container_ports(group, task, config, &current_resources(context, assigned)) else {
         return Ok(None);
     };
     let id = container_network_id(assigned, group, &task.name);
     let request = Request { id, mode: Mode::Bridge, ports, dns, ..Request::default() };
-    attach(context, assigned, &request, Scope::Container).await.map(Some)
+    attach(context, assigned, &request, NetworkScope::Container).await.map(Some)
 }
 
 /// The network that a task's container has for itself, if it is set up.
-pub fn current_of_container(context: &Context, assigned: &AssignedAllocation, task: &str) -> Option<Arc<Attachment>> {
-    match context.networks.restore(&container_network_id(assigned, group_of(assigned)?.1, task)) {
-        RestoredNetwork::Intact(attached) => Some(attached),
-        RestoredNetwork::Nothing | RestoredNetwork::Broken => None,
+pub fn current_container_attachment(
+    context: &Context,
+    assigned: &AssignedAllocation,
+    task: &str,
+) -> Option<Arc<Attachment>> {
+    match context.networks.restore(&container_network_id(assigned, job_and_group(assigned)?.1, task)) {
+        RestoredNetwork::Intact(attachment) => Some(attachment),
+        RestoredNetwork::NotFound | RestoredNetwork::Broken => None,
     }
 }
 
 /// The task is named by its position, because task names may hold characters that CNI rejects.
 fn container_network_id(assigned: &AssignedAllocation, group: &TaskGroup, task: &str) -> String {
-    let position = group.tasks.iter().position(|one| one.name.as_str() == task).unwrap_or_default();
+    let position = group.tasks.iter().position(|candidate| candidate.name.as_str() == task).unwrap_or_default();
     format!("{}-{position}", assigned.allocation.id)
 }
 
@@ -293,32 +303,38 @@ fn container_ports(
 ) -> Option<Vec<PortMapping>> {
     let mode = config["network_mode"].as_str().unwrap_or_default();
     if has_own_network(group)
-        || !CONTAINERS.contains(&task.driver.as_str())
+        || !CONTAINER_DRIVERS.contains(&task.driver.as_str())
         || !matches!(mode, "" | "default" | "bridge")
     {
         return None;
     }
     let map = port_map(config);
-    let inside = |label: &str, to: i64, value: i64| map.get(label).copied().unwrap_or(if to > 0 { to } else { value });
+    let container_side =
+        |label: &str, to: i64, value: i64| map.get(label).copied().unwrap_or(if to > 0 { to } else { value });
     let mut allocated: Vec<(String, i64, i64)> = Vec::new();
-    let own = resources.tasks.get(&task.name).into_iter().flat_map(|own| &own.networks);
-    for network in own {
+    let task_networks = resources.tasks.get(&task.name).into_iter().flat_map(|task_networks| &task_networks.networks);
+    for network in task_networks {
         for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-            allocated.push((network.ip.clone(), port.value, inside(&port.label, port.to, port.value)));
+            allocated.push((network.ip.clone(), port.value, container_side(&port.label, port.to, port.value)));
         }
     }
-    let listed: Vec<&str> = config["ports"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let listed_labels: Vec<&str> = config["ports"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for port in &resources.shared.ports {
-        if listed.contains(&port.label.as_str()) || map.contains_key(port.label.as_str()) {
-            allocated.push((port.host_ip.to_string(), port.value, inside(&port.label, port.to, port.value)));
+        if listed_labels.contains(&port.label.as_str()) || map.contains_key(port.label.as_str()) {
+            allocated.push((port.host_ip.to_string(), port.value, container_side(&port.label, port.to, port.value)));
         }
     }
-    if mode != "bridge" && !task.changes_network() && allocated.iter().all(|(_, outside, inside)| outside == inside) {
+    if mode != "bridge"
+        && !task.can_modify_network()
+        && allocated.iter().all(|(_, host_side, container_side)| host_side == container_side)
+    {
         return None;
     }
     let mut mappings = Vec::new();
-    for (host_ip, outside, inside) in allocated {
-        let (Ok(host_port), Ok(container_port)) = (u16::try_from(outside), u16::try_from(inside)) else { continue };
+    for (host_ip, host_side, container_side) in allocated {
+        let (Ok(host_port), Ok(container_port)) = (u16::try_from(host_side), u16::try_from(container_side)) else {
+            continue;
+        };
         for protocol in ["tcp", "udp"] {
             let (protocol, host_ip) = (protocol.to_owned(), host_ip.clone());
             mappings.push(PortMapping { host_port, container_port, protocol, host_ip });
@@ -348,21 +364,21 @@ fn with_mapped_ports(resources: &AllocatedResources, ports: &[PortMapping]) -> R
 }
 
 /// The network as drivers see it.
-pub fn of_task(attached: &Attachment) -> TaskNetwork {
-    let Attachment { namespace, hostname, files, interface: _, address, address6, dns: _ } = attached;
+pub fn to_task_network(attachment: &Attachment) -> TaskNetwork {
+    let Attachment { namespace, hostname, files, interface: _, address, address6, dns: _ } = attachment;
     let hostname = hostname.clone().filter(|_| namespace.is_some());
     let address = if address.is_empty() { address6 } else { address }.clone();
     TaskNetwork { namespace: namespace.clone(), address, hostname, files: files.clone() }
 }
 
 /// The network status that is reported to the servers.
-pub fn status(attached: &Attachment) -> Option<AllocNetworkStatus> {
-    attached.namespace.as_ref()?;
+pub fn to_network_status(attachment: &Attachment) -> Option<AllocNetworkStatus> {
+    attachment.namespace.as_ref()?;
     Some(AllocNetworkStatus {
-        address: attached.address.clone(),
-        address_i_pv6: attached.address6.clone(),
-        dns: attached.dns.clone(),
-        interface_name: attached.interface.clone(),
+        address: attachment.address.clone(),
+        address_i_pv6: attachment.address6.clone(),
+        dns: attachment.dns.clone(),
+        interface_name: attachment.interface.clone(),
     })
 }
 
@@ -373,7 +389,7 @@ const UDP_RECHECK_DELAY: Duration = Duration::from_millis(100);
 pub fn port_conflict(resources: &AllocatedResources, id: &str, node: &Node, protocols: &[Protocol]) -> Option<String> {
     let found = find_port_holder(resources, id, protocols)?;
     let (label, ip, number, holder) = match found {
-        (.., Holder { protocol: Protocol::Udp, .. }) => {
+        (.., PortOwner { protocol: Protocol::Udp, .. }) => {
             std::thread::sleep(UDP_RECHECK_DELAY);
             find_port_holder(resources, id, protocols)?
         }
@@ -399,7 +415,7 @@ fn find_port_holder(
     resources: &AllocatedResources,
     id: &str,
     protocols: &[Protocol],
-) -> Option<(String, IpAddr, u16, Holder)> {
+) -> Option<(String, IpAddr, u16, PortOwner)> {
     let shared = resources.shared.networks.iter();
     let task_networks = resources.tasks.values().flat_map(|task| &task.networks);
     let requested = shared.chain(task_networks).flat_map(|network| {
@@ -414,10 +430,10 @@ fn find_port_holder(
         let allocated = resources.shared.ports.iter().find(|allocated| *allocated.label == *port.label);
         let ip: IpAddr = allocated.map_or(ip, |allocated| &allocated.host_ip).parse().ok()?;
         let number = u16::try_from(port.value).ok()?;
-        let is_own = |holder: &Holder| {
-            holder.allocation == id || holder.process.as_ref().is_some_and(|(pid, _)| cgroup::is_of(*pid, id))
+        let is_this_allocation = |holder: &PortOwner| {
+            holder.alloc_id == id || holder.process.as_ref().is_some_and(|(pid, _)| cgroup::is_in_allocation(*pid, id))
         };
-        let holder = listeners.holder(ip, number).filter(|holder| !is_own(holder))?;
+        let holder = listeners.find_owner(ip, number).filter(|holder| !is_this_allocation(holder))?;
         Some((port.label.to_string(), ip, number, holder))
     })
 }
@@ -448,35 +464,35 @@ mod tests {
             value: 80,
         };
         resources.shared.ports = vec![allocated("http", "10.0.0.1", 8080), allocated("admin", "192.168.0.1", 0)];
-        let texts = |port_bind_scope| {
-            let mappings = mappings(&resources, port_bind_scope);
+        let format_mappings = |port_bind_scope| {
+            let mappings = port_mappings(&resources, port_bind_scope);
             let text = |port: &PortMapping| {
                 format!("{}:{}->{}/{}", port.host_ip, port.host_port, port.container_port, port.protocol)
             };
             mappings.iter().map(text).collect::<Vec<_>>()
         };
         let private = ["192.168.0.1:80->80/tcp", "192.168.0.1:80->80/udp"];
-        let everywhere = [":80->8080/tcp", ":80->8080/udp"];
-        assert_eq!(texts(PortBindScope::EveryAddress), [everywhere, private].concat());
-        let own = ["10.0.0.1:80->8080/tcp", "10.0.0.1:80->8080/udp"];
-        assert_eq!(texts(PortBindScope::OwnAddress), [own, private].concat());
+        let all_addresses = [":80->8080/tcp", ":80->8080/udp"];
+        assert_eq!(format_mappings(PortBindScope::AllAddresses), [all_addresses, private].concat());
+        let assigned_address = ["10.0.0.1:80->8080/tcp", "10.0.0.1:80->8080/udp"];
+        assert_eq!(format_mappings(PortBindScope::AssignedAddress), [assigned_address, private].concat());
     }
 
     #[test]
-    fn a_container_has_a_network_of_its_own_only_when_its_ports_differ_inside_or_it_changes_its_network() {
+    fn container_gets_its_own_network_only_for_remapped_ports_or_network_changes() {
         let mut resources = AllocatedResources::default();
         let port = Port { label: "db".to_owned(), value: 23_000, ..Port::default() };
         let network =
             NetworkResource { ip: "10.0.0.1".to_owned(), dynamic_ports: vec![port], ..NetworkResource::default() };
-        let own = AllocatedTaskResources { networks: vec![network], ..AllocatedTaskResources::default() };
-        resources.tasks.insert("t".into(), own);
+        let task_resources = AllocatedTaskResources { networks: vec![network], ..AllocatedTaskResources::default() };
+        resources.tasks.insert("t".into(), task_resources);
         let host_ip = "10.0.0.1".into();
         resources.shared.ports = vec![AllocatedPort { label: "web".into(), host_ip, to: 80, value: 8080 }];
         let ports = |driver: &str, mode: &str, config: Value| {
             let networks = vec![NetworkResource { mode: mode.to_owned(), ..NetworkResource::default() }];
             let group = TaskGroup { networks, ..TaskGroup::default() };
-            let written = config.as_object().cloned().unwrap_or_default();
-            let task = Task { name: "t".into(), driver: driver.into(), config: written, ..Task::default() };
+            let config_map = config.as_object().cloned().unwrap_or_default();
+            let task = Task { name: "t".into(), driver: driver.into(), config: config_map, ..Task::default() };
             let ports = container_ports(&group, &task, &config, &resources)?;
             let tcp = ports.iter().filter(|port| port.protocol == "tcp");
             Some(tcp.map(|port| format!("{}->{}", port.host_port, port.container_port)).collect::<Vec<_>>().join(" "))
@@ -506,13 +522,13 @@ mod tests {
         let mut resources = AllocatedResources::default();
         let reserved_ports = vec![port(4646, true), port(53, false)];
         resources.shared.networks = vec![NetworkResource { reserved_ports, ..NetworkResource::default() }];
-        let of = |host_port| {
+        let resources_for = |host_port| {
             let (protocol, host_ip) = ("tcp".to_owned(), String::new());
             with_mapped_ports(&resources, &[PortMapping { host_port, container_port: 80, protocol, host_ip }])
         };
-        let refused = of(4646).unwrap_err();
-        assert!(refused.starts_with("port 4646 ") && refused.contains("remove ignore_collision"), "{refused}");
-        assert_eq!(of(53).unwrap().shared.networks[0].reserved_ports, [port(53, false)]);
+        let error = resources_for(4646).unwrap_err();
+        assert!(error.starts_with("port 4646 ") && error.contains("remove ignore_collision"), "{error}");
+        assert_eq!(resources_for(53).unwrap().shared.networks[0].reserved_ports, [port(53, false)]);
     }
 
     #[test]
@@ -528,20 +544,20 @@ mod tests {
         let node = Node { name: "n1".into(), ..Node::default() };
         let port_conflict =
             |resources: &_, protocols: &[_]| port_conflict(resources, "an-allocation", &node, protocols);
-        let both = [Protocol::Tcp, Protocol::Udp];
-        let text = port_conflict(&resources, &both).unwrap();
+        let both_protocols = [Protocol::Tcp, Protocol::Udp];
+        let text = port_conflict(&resources, &both_protocols).unwrap();
         for part in [format!("port {number} (label \"http\") on 127.0.0.77"), format!("process {}", std::process::id())]
         {
             assert!(text.contains(&part), "{text}");
         }
         drop(socket);
-        let _packets = std::net::UdpSocket::bind(("127.0.0.77", u16::try_from(number).unwrap())).unwrap();
+        let _udp_socket = std::net::UdpSocket::bind(("127.0.0.77", u16::try_from(number).unwrap())).unwrap();
         assert_eq!(port_conflict(&resources, &[Protocol::Tcp]), None);
-        let text = port_conflict(&resources, &both).unwrap();
+        let text = port_conflict(&resources, &both_protocols).unwrap();
         assert!(text.contains("for UDP; stop that process"), "{text}");
         let network = &mut resources.shared.networks[0];
         network.reserved_ports[0].ignore_collision = true;
-        assert_eq!(port_conflict(&resources, &both), None);
+        assert_eq!(port_conflict(&resources, &both_protocols), None);
     }
 
     #[test]

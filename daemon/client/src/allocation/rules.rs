@@ -22,7 +22,7 @@ pub struct GroupRules {
     /// The group's `shutdown_delay`.
     pub shutdown_delay: Duration,
     /// The group's `max_run_duration`.
-    pub max_run: Option<Duration>,
+    pub max_run_duration: Option<Duration>,
     /// The health settings, if health is evaluated.
     pub health: Option<UpdateStrategy>,
     /// Why health is evaluated.
@@ -31,7 +31,7 @@ pub struct GroupRules {
 
 /// When a task runs, relative to the main tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum LifecycleRole {
     /// Must exit successfully before the main tasks start.
     Prestart,
     /// Must be running before the main tasks start, and runs alongside them.
@@ -46,9 +46,9 @@ pub enum Role {
     Poststop,
 }
 
-impl Role {
+impl LifecycleRole {
     /// The role of a task by its lifecycle block.
-    pub fn of(task: &Task) -> Self {
+    pub fn for_task(task: &Task) -> Self {
         match task.lifecycle.as_ref().map(|lifecycle| (lifecycle.hook.as_str(), lifecycle.sidecar)) {
             Some(("prestart", false)) => Self::Prestart,
             Some(("prestart", true)) => Self::PrestartSidecar,
@@ -66,9 +66,9 @@ impl Role {
 
 /// The settings of one task.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct TaskRules {
     /// Its role in the lifecycle.
-    pub role: Role,
+    pub role: LifecycleRole,
     /// Whether its exit stops the other tasks.
     pub leader: bool,
     /// The restart policy.
@@ -81,24 +81,24 @@ pub struct Rules {
     pub shutdown_delay: Duration,
 }
 
-impl Rules {
+impl TaskRules {
     /// The task's position in the stop order: the leader, the other tasks, sidecars, poststop tasks.
     pub fn stop_rank(&self) -> u8 {
         match self.role {
             _ if self.leader => 0,
-            Role::Prestart | Role::Main | Role::Poststart => 1,
-            Role::PrestartSidecar | Role::PoststartSidecar => 2,
-            Role::Poststop => 3,
+            LifecycleRole::Prestart | LifecycleRole::Main | LifecycleRole::Poststart => 1,
+            LifecycleRole::PrestartSidecar | LifecycleRole::PoststartSidecar => 2,
+            LifecycleRole::Poststop => 3,
         }
     }
 
     /// The rules of a task, with `kill_timeout` capped at `max_kill_timeout`.
-    pub fn of(kind: JobType, group: &TaskGroup, task: &Task, max_kill_timeout: Duration) -> Self {
+    pub fn new(kind: JobType, group: &TaskGroup, task: &Task, max_kill_timeout: Duration) -> Self {
         Self {
-            role: Role::of(task),
+            role: LifecycleRole::for_task(task),
             leader: task.leader,
             restart: task.restart_policy.clone().unwrap_or_else(|| group.restart_policy.clone()),
-            on_success: OnSuccess::of(kind, task.lifecycle.as_ref()),
+            on_success: OnSuccess::for_task(kind, task.lifecycle.as_ref()),
             kill_timeout: task.kill_timeout.min(max_kill_timeout),
             shutdown_delay: task.shutdown_delay,
         }
@@ -106,6 +106,10 @@ impl Rules {
 }
 
 /// The rules of all tasks of a group.
-pub fn rules_of(job: &Job, group: &TaskGroup, max_kill_timeout: Duration) -> BTreeMap<Text, Rules> {
-    group.tasks.iter().map(|task| (task.name.clone(), Rules::of(job.kind, group, task, max_kill_timeout))).collect()
+pub fn group_task_rules(job: &Job, group: &TaskGroup, max_kill_timeout: Duration) -> BTreeMap<Text, TaskRules> {
+    group
+        .tasks
+        .iter()
+        .map(|task| (task.name.clone(), TaskRules::new(job.kind, group, task, max_kill_timeout)))
+        .collect()
 }

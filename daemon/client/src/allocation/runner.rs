@@ -27,29 +27,31 @@ use nomadd_text::error_chain;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
-use crate::allocation::rules::{GroupRules, HealthPurpose, rules_of};
-use crate::allocation::shared::{Message, RequestError, Restart, SharedAlloc, UpdateKind, group_of, is_canary};
-use crate::allocation::task::{Input, KillMode};
+use crate::allocation::rules::{GroupRules, HealthPurpose, group_task_rules};
+use crate::allocation::shared::{
+    RequestError, RestartRequest, RunnerMessage, SharedAlloc, UpdateKind, is_canary, job_and_group,
+};
+use crate::allocation::task::{KillMode, TaskInput};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
-use crate::hooks::{AllocEnd, AllocOrigin};
+use crate::hooks::{AllocOrigin, PostrunReason};
 use crate::updates::Urgency;
 use hooks::Hooks;
-use host_shutdown::Host;
+use host_shutdown::HostState;
 pub use memory_gate::MemoryGate;
-pub use prev_alloc::{Previous, StartBarrier, has_volumes, must_wait_for};
+pub use prev_alloc::{Predecessor, StartBarrier, must_wait_for, writes_to_volumes};
 pub use report::failure_update;
 use services::ServicesSync;
 
 /// The capacity of a runner's inbox.
-const INBOX: usize = 64;
+const INBOX_CAPACITY: usize = 64;
 
 /// Whether an allocation is new or restored.
 #[derive(Debug)]
-pub enum Origin {
+pub enum RunnerOrigin {
     /// Newly assigned. It starts once the barrier is passed.
-    Fresh(StartBarrier),
+    New(StartBarrier),
     /// Persisted by an earlier agent.
     Restored(StoredProgress),
 }
@@ -67,31 +69,31 @@ pub enum AddError {
 
 /// The event loop of one allocation.
 #[derive(Debug)]
-pub struct Runner {
+pub struct AllocRunner {
     context: Arc<Context>,
     shared: Arc<SharedAlloc>,
     machine: AllocationMachine,
     assigned: Arc<AssignedAllocation>,
-    inbox: mpsc::Receiver<Message>,
-    tasks: Tasks,
-    reported: Option<AllocationUpdate>,
-    persisted: Option<StoredProgress>,
+    inbox: mpsc::Receiver<RunnerMessage>,
+    background_tasks: Tasks,
+    last_reported: Option<AllocationUpdate>,
+    last_persisted: Option<StoredProgress>,
     /// Whether the last write of the state failed.
     persist_failed: bool,
     /// Task inputs that are applied only once a server confirms the restored allocation.
-    unconfirmed_inputs: Vec<(Text, Input)>,
+    unconfirmed_inputs: Vec<(Text, TaskInput)>,
     removal: Removal,
     /// The runners of the tasks that were started or adopted.
     task_runners: BTreeMap<Text, TaskControl>,
     hooks: Hooks,
     services: ServicesSync,
     /// Messages that arrived while the runner was waiting for something else.
-    deferred: Vec<Message>,
-    host: Host,
+    deferred_messages: Vec<RunnerMessage>,
+    host_state: HostState,
     /// Whether the agent is exiting and stops all tasks (`-dev`).
-    agent_exits: bool,
+    agent_exiting: bool,
     /// The wall-clock time at the origin of the monotonic clock.
-    epoch: Time,
+    clock_epoch: Time,
 }
 
 /// A larger drift between the wall clock and the monotonic clock counts as a clock step.
@@ -103,63 +105,63 @@ const MAX_SLEEP: std::time::Duration = std::time::Duration::from_secs(60);
 /// The delay before a failed write of the state is retried.
 const PERSIST_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
-fn epoch(clock: &Clock) -> Time {
+fn clock_epoch(clock: &Clock) -> Time {
     Time(clock.now().0.saturating_sub(clock.monotonic_now().0))
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Removal {
-    No,
+    NotRequested,
     WhenTerminal,
 }
 
-impl Runner {
+impl AllocRunner {
     /// Prepares the runner of an allocation.
     pub fn new(
         context: Arc<Context>,
         assigned: AssignedAllocation,
-        origin: &Origin,
+        origin: &RunnerOrigin,
     ) -> Result<(Self, Arc<SharedAlloc>), AddError> {
         let job = assigned.job.as_ref().ok_or(AddError::NoJob)?;
         let (_, group) =
-            group_of(&assigned).ok_or_else(|| AddError::NoGroup(assigned.allocation.task_group.clone()))?;
+            job_and_group(&assigned).ok_or_else(|| AddError::NoGroup(assigned.allocation.task_group.clone()))?;
         let now = context.runtime.clock.now();
-        let epoch = epoch(&context.runtime.clock);
-        let rules = rules_of(job, group, context.config.max_kill_timeout);
+        let epoch = clock_epoch(&context.runtime.clock);
+        let rules = group_task_rules(job, group, context.config.max_kill_timeout);
         let group_rules = group_rules(&assigned);
-        let (machine, persisted, host) = match origin {
-            Origin::Fresh(_) => (AllocationMachine::new(group_rules, rules, now), None, Host::Up),
-            Origin::Restored(progress) => {
-                let machine = AllocationMachine::restored(group_rules, rules, progress.clone(), now);
-                (machine, Some(progress.clone()), Host::Unconfirmed)
+        let (machine, last_persisted, host_state) = match origin {
+            RunnerOrigin::New(_) => (AllocationMachine::new(group_rules, rules, now), None, HostState::Up),
+            RunnerOrigin::Restored(progress) => {
+                let machine = AllocationMachine::restore(group_rules, rules, progress.clone(), now);
+                (machine, Some(progress.clone()), HostState::Unconfirmed)
             }
         };
-        let (sender, inbox) = mpsc::channel(INBOX);
+        let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let directory = AllocationDirectory::new(&context.config.alloc_dir, assigned.allocation.id);
         let assigned = Arc::new(assigned);
         let shared = Arc::new(SharedAlloc::new(directory, Arc::clone(&assigned), sender));
-        let tasks = context.runtime.tasks.child();
+        let background_tasks = context.runtime.tasks.child();
         let hooks = Hooks::new(&context, &shared);
-        let (reported, unconfirmed_inputs, removal) = (None, Vec::new(), Removal::No);
+        let (last_reported, unconfirmed_inputs, removal) = (None, Vec::new(), Removal::NotRequested);
         let mut runner = Self {
             context,
             shared: Arc::clone(&shared),
             machine,
             assigned,
             inbox,
-            tasks,
-            reported,
-            persisted,
+            background_tasks,
+            last_reported,
+            last_persisted,
             persist_failed: false,
             unconfirmed_inputs,
             removal,
             task_runners: BTreeMap::new(),
             hooks,
             services: ServicesSync::default(),
-            deferred: Vec::new(),
-            host,
-            agent_exits: false,
-            epoch,
+            deferred_messages: Vec::new(),
+            host_state,
+            agent_exiting: false,
+            clock_epoch: epoch,
         };
         runner.context.node.set_active(shared.id, !runner.machine.is_done());
         runner.publish_state();
@@ -168,18 +170,18 @@ impl Runner {
 
     /// Runs the allocation until it is terminal. One-time steps are boxed, so that a long-running allocation does not
     /// hold their memory.
-    pub async fn run(mut self, origin: Origin) {
+    pub async fn run(mut self, origin: RunnerOrigin) {
         match origin {
-            Origin::Fresh(mut barrier) => {
+            RunnerOrigin::New(mut barrier) => {
                 self.shared.finish_adoption();
                 // `barrier` holds the predecessor's files until they have been moved.
-                let inherited = Box::pin(self.wait_for_predecessors(&mut barrier)).await;
+                let inherited_dir = Box::pin(self.wait_for_predecessors(&mut barrier)).await;
                 if self.is_host_stopping() {
                     // Nothing is persisted: the servers assign it again after the boot, and its files are migrated
                     // then.
                     return;
                 }
-                if let Err(error) = Box::pin(self.prepare(inherited)).await {
+                if let Err(error) = Box::pin(self.prepare(inherited_dir)).await {
                     if self.is_host_stopping() {
                         return;
                     }
@@ -189,12 +191,12 @@ impl Runner {
                     return;
                 }
                 if !self.is_cancelled() && self.prerun(AllocOrigin::Fresh).await.is_continue() {
-                    self.input(AllocationInput::Begin);
+                    self.handle_input(AllocationInput::Start);
                 } else {
                     self.abandon();
                 }
             }
-            Origin::Restored(progress) => {
+            RunnerOrigin::Restored(progress) => {
                 if !self.machine.is_done() {
                     Box::pin(self.restore_services()).await;
                 }
@@ -205,17 +207,18 @@ impl Runner {
                 Box::pin(self.adopt(&progress)).await;
                 self.finish_restoring_services();
                 self.shared.finish_adoption();
-                self.input(AllocationInput::Tick);
+                self.handle_input(AllocationInput::Tick);
             }
         }
         self.handle_deferred();
         loop {
-            self.resume().await;
-            let suspended = self.is_suspended();
+            self.resume_if_confirmed().await;
+            let suspended = self.is_ready_for_host_shutdown();
             if suspended || self.machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 self.persist().await;
                 // This precedes the report, so that the ports are free when servers learn that the allocation is terminal.
-                Box::pin(self.postrun(if suspended { AllocEnd::HostShutdown } else { AllocEnd::Finished })).await;
+                Box::pin(self.postrun(if suspended { PostrunReason::HostShutdown } else { PostrunReason::Terminal }))
+                    .await;
             } else {
                 self.run_due_hooks().await;
             }
@@ -229,19 +232,19 @@ impl Runner {
             if self.machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 break;
             }
-            self.wait().await;
+            self.wait_for_event().await;
         }
         Box::pin(self.finish()).await;
     }
 
     /// Handles the messages that arrived while the runner was waiting for something else.
     fn handle_deferred(&mut self) {
-        for message in std::mem::take(&mut self.deferred) {
-            self.message(message);
+        for message in std::mem::take(&mut self.deferred_messages) {
+            self.handle_message(message);
         }
         if !Arc::ptr_eq(&self.assigned, &self.shared.assigned()) {
             // The inbox was too full for the message that announces it.
-            self.assign(UpdateKind::Resync);
+            self.handle_assignment(UpdateKind::Resync);
         }
     }
 
@@ -251,92 +254,98 @@ impl Runner {
         status.healthy = status.healthy.or(Some(false));
         let failure = failure_update(self.shared.id, error, self.context.runtime.clock.now());
         let client_state = AllocationUpdate { deployment_status: Some(status), ..failure };
-        self.context.updates.put(client_state.clone(), Urgency::Now);
+        self.context.updates.put(client_state.clone(), Urgency::Immediate);
         self.shared.lock().client_state = client_state;
     }
 
     /// Returns the current time, after adjusting the state machine for a clock step.
     fn now(&mut self) -> Time {
         let clock = &self.context.runtime.clock;
-        let (now, epoch) = (clock.now(), epoch(clock));
-        let step = Duration(epoch.0.saturating_sub(self.epoch.0));
+        let (now, epoch) = (clock.now(), clock_epoch(clock));
+        let step = Duration(epoch.0.saturating_sub(self.clock_epoch.0));
         if step.0.abs() > CLOCK_STEP_THRESHOLD.0 {
-            self.epoch = epoch;
+            self.clock_epoch = epoch;
             self.machine.adjust_for_clock_step(step);
         }
         now
     }
 
     /// Waits for the next message or deadline, then drains the inbox.
-    async fn wait(&mut self) {
+    async fn wait_for_event(&mut self) {
         let now = self.now();
         self.observe_checks(now);
-        let due = self.machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(MAX_SLEEP));
-        let first = match due.into_iter().chain(self.persist_failed.then_some(PERSIST_RETRY_INTERVAL)).min() {
-            Some(span) => tokio::time::timeout(span, self.inbox.recv()).await.unwrap_or(None),
+        let until_deadline = self.machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(MAX_SLEEP));
+        let first = match until_deadline.into_iter().chain(self.persist_failed.then_some(PERSIST_RETRY_INTERVAL)).min()
+        {
+            Some(timeout) => tokio::time::timeout(timeout, self.inbox.recv()).await.unwrap_or(None),
             None => self.inbox.recv().await,
         };
         match first {
-            Some(message) => self.message(message),
-            None => self.input(AllocationInput::Tick),
+            Some(message) => self.handle_message(message),
+            None => self.handle_input(AllocationInput::Tick),
         }
         while let Ok(message) = self.inbox.try_recv() {
-            self.message(message);
+            self.handle_message(message);
         }
         self.handle_deferred();
         let now = self.now();
         if self.machine.deadline(now).is_some_and(|deadline| deadline <= now) {
-            self.input(AllocationInput::Tick);
+            self.handle_input(AllocationInput::Tick);
         }
     }
 
-    fn message(&mut self, message: Message) {
+    fn handle_message(&mut self, message: RunnerMessage) {
         match message {
-            Message::Assigned(update_kind) => self.assign(update_kind),
-            Message::Started(task, handle, notes) => {
-                let at = handle.started_at();
-                self.input(AllocationInput::Task(task, Input::Started { at, notes }));
+            RunnerMessage::Assigned(update_kind) => self.handle_assignment(update_kind),
+            RunnerMessage::TaskStarted(task, handle, warnings) => {
+                let started_at = handle.started_at();
+                self.handle_input(AllocationInput::Task(task, TaskInput::Started { started_at, warnings }));
             }
-            Message::Failed(task, mut failure) => {
+            RunnerMessage::StartFailed(task, mut failure) => {
                 failure.message = self.shared.redact(&task, failure.message);
-                self.input(AllocationInput::Task(task, Input::StartFailed(failure)));
+                self.handle_input(AllocationInput::Task(task, TaskInput::StartFailed(failure)));
             }
-            Message::Exited(task, exit) => {
+            RunnerMessage::TaskExited(task, exit) => {
                 self.shared.lock().running.remove(&task);
-                self.input(AllocationInput::Task(task, Input::Exited(exit)));
+                self.handle_input(AllocationInput::Task(task, TaskInput::Exited(exit)));
             }
-            Message::DriverEvent(task, notice) => {
-                let [message, image] = [notice.message, notice.image].map(|text| self.shared.redact(&task, text));
-                self.input(AllocationInput::DriverEvent(task, message, image));
+            RunnerMessage::DriverEvent(task, driver_event) => {
+                let [message, image] =
+                    [driver_event.message, driver_event.image].map(|text| self.shared.redact(&task, text));
+                self.handle_input(AllocationInput::DriverEvent(task, message, image));
             }
-            Message::ServicesChanged => {}
-            Message::ResendServices => self.services.resend(),
-            Message::Cancelled(task) => self.input(AllocationInput::Task(task, Input::StartCancelled)),
-            Message::Event(task, event) => self.input(AllocationInput::Event(task, event)),
-            Message::HookRestart(None, reason, mode) => {
-                self.prepare_restart(Restart::ByHook(reason, mode), oneshot::channel().0);
+            RunnerMessage::ServicesChanged => {}
+            RunnerMessage::ResendServices => self.services.resend(),
+            RunnerMessage::StartCancelled(task) => {
+                self.handle_input(AllocationInput::Task(task, TaskInput::StartCancelled))
             }
-            Message::HookRestart(task, reason, mode) => self.input(AllocationInput::HookRestart(task, reason, mode)),
-            Message::HookKill(task, reason) => self.input(AllocationInput::HookKill(task, reason)),
-            Message::Restart(which, reply) => self.prepare_restart(which, reply),
-            Message::RestartNow(which, reply) => self.restart(which, reply),
-            Message::RestartedAll => self.hooks.end_restart(),
-            Message::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
+            RunnerMessage::Event(task, event) => self.handle_input(AllocationInput::Event(task, event)),
+            RunnerMessage::HookRestart(None, reason, mode) => {
+                self.prepare_restart(RestartRequest::ByHook(reason, mode), oneshot::channel().0);
+            }
+            RunnerMessage::HookRestart(task, reason, mode) => {
+                self.handle_input(AllocationInput::HookRestart(task, reason, mode))
+            }
+            RunnerMessage::HookKill(task, reason) => self.handle_input(AllocationInput::HookKill(task, reason)),
+            RunnerMessage::RestartRequest(request, reply) => self.prepare_restart(request, reply),
+            RunnerMessage::RestartNow(request, reply) => self.restart(request, reply),
+            RunnerMessage::RestartFinished => self.hooks.end_restart(),
+            RunnerMessage::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
             // Nothing is running, and nothing starts before the servers confirm it.
-            Message::OutOfContact if self.machine.is_suspended() => {}
-            Message::OutOfContact => self.input(AllocationInput::Stop(KillMode::Delayed)),
-            Message::End => {
-                self.agent_exits = true;
-                self.input(AllocationInput::Stop(KillMode::Immediate));
-                self.input(AllocationInput::ForceStop);
+            RunnerMessage::DisconnectTimeout if self.machine.is_suspended() => {}
+            RunnerMessage::DisconnectTimeout => self.handle_input(AllocationInput::Stop(KillMode::Delayed)),
+            RunnerMessage::AgentShutdown => {
+                self.agent_exiting = true;
+                self.handle_input(AllocationInput::Stop(KillMode::Immediate));
+                self.handle_input(AllocationInput::ForceStop);
                 self.cancel_unconfirmed_inputs();
             }
-            Message::HostShutdown => self.host_shutdown(),
-            Message::Remove => {
+            RunnerMessage::HostShutdown => self.handle_host_shutdown(),
+            RunnerMessage::Remove => {
                 self.removal = Removal::WhenTerminal;
-                self.input(AllocationInput::Stop(KillMode::Delayed));
+                self.handle_input(AllocationInput::Stop(KillMode::Delayed));
                 // Force the stop, because users cannot do that for an allocation that the servers no longer know.
-                self.input(AllocationInput::ForceStop);
+                self.handle_input(AllocationInput::ForceStop);
                 self.cancel_unconfirmed_inputs();
             }
         }
@@ -345,17 +354,17 @@ impl Runner {
     /// Drops the inputs that waited for a server. Those tasks have no process to stop.
     fn cancel_unconfirmed_inputs(&mut self) {
         for (task, _) in std::mem::take(&mut self.unconfirmed_inputs) {
-            self.input(AllocationInput::Task(task, Input::LostWhileStopping));
+            self.handle_input(AllocationInput::Task(task, TaskInput::LostWhileStopping));
         }
     }
 
     /// Feeds an input to the state machine and performs the resulting actions.
-    fn input(&mut self, input: AllocationInput) {
+    fn handle_input(&mut self, input: AllocationInput) {
         let (now, seed) = (self.now(), self.context.runtime.seeds.seed());
         self.observe_checks(now);
         let actions = self.machine.handle(input, now, seed);
         self.log_new_events();
-        self.update_task_orders(&actions);
+        self.update_desired_task_states(&actions);
     }
 
     fn observe_checks(&mut self, now: Time) {
@@ -366,26 +375,26 @@ impl Runner {
 
     /// Marks an allocation without processes as terminal.
     fn abandon(&mut self) {
-        let known = self.shared.lock().assigned.allocation.task_states.clone();
-        self.input(AllocationInput::Abandon(known));
+        let server_states = self.shared.lock().assigned.allocation.task_states.clone();
+        self.handle_input(AllocationInput::Abandon(server_states));
     }
 
     fn stop(&mut self) {
         let skip_delay = self.assigned.allocation.desired_transition.no_shutdown_delay == Some(true);
         let mode = if skip_delay { KillMode::Immediate } else { KillMode::Delayed };
-        self.input(AllocationInput::Stop(mode));
+        self.handle_input(AllocationInput::Stop(mode));
         if self.assigned.allocation.desired_transition.force_stop == Some(true) {
-            self.input(AllocationInput::ForceStop);
+            self.handle_input(AllocationInput::ForceStop);
         }
     }
 
     /// Handles a new assignment: a stop or an in-place update.
-    fn assign(&mut self, update_kind: UpdateKind) {
-        let before = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
+    fn handle_assignment(&mut self, update_kind: UpdateKind) {
+        let previous = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
         let version =
             |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
-        let changed = version(&before) != version(&self.assigned);
-        if changed || is_canary(&before) != is_canary(&self.assigned) {
+        let version_changed = version(&previous) != version(&self.assigned);
+        if version_changed || is_canary(&previous) != is_canary(&self.assigned) {
             self.hooks.schedule_update();
             self.task_runners.values().for_each(TaskControl::update);
         }
@@ -399,27 +408,27 @@ impl Runner {
         let server_is_stale =
             server_status != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
         if update_kind == UpdateKind::Resync && server_is_stale {
-            self.reported = None;
+            self.last_reported = None;
         }
         if server_status == ClientStatus::Unknown {
-            self.input(AllocationInput::Reconnected);
-            self.reported = None;
+            self.handle_input(AllocationInput::Reconnected);
+            self.last_reported = None;
         }
         if self.machine.is_suspended() && server_status.is_terminal() {
             // A power loss erased the local record of its exit.
             self.abandon();
         } else if self.assigned.allocation.desired_status.is_terminal() {
             self.stop();
-        } else if changed && let Some((job, group)) = group_of(&self.assigned) {
-            let rules = rules_of(job, group, self.context.config.max_kill_timeout);
+        } else if version_changed && let Some((job, group)) = job_and_group(&self.assigned) {
+            let rules = group_task_rules(job, group, self.context.config.max_kill_timeout);
             let (group, now) = (group_rules(&self.assigned), self.now());
             self.machine.replace_rules(group, rules, now);
-            self.input(AllocationInput::Tick);
+            self.handle_input(AllocationInput::Tick);
         }
-        if is_outdated(&before, &self.assigned) {
-            self.persisted = None;
+        if assignment_changed(&previous, &self.assigned) {
+            self.last_persisted = None;
         }
-        self.server_responded();
+        self.mark_confirmed();
         if !self.machine.is_suspended() {
             self.apply_unconfirmed_inputs();
         }
@@ -428,33 +437,33 @@ impl Runner {
     /// Applies the inputs that waited for a server.
     fn apply_unconfirmed_inputs(&mut self) {
         for (task, input) in std::mem::take(&mut self.unconfirmed_inputs) {
-            self.input(AllocationInput::Task(task, input));
+            self.handle_input(AllocationInput::Task(task, input));
         }
     }
 
     /// Persists the state if it has changed.
     async fn persist(&mut self) {
-        let progress = self.machine.stored();
-        if self.persisted.as_ref() == Some(&progress) {
+        let progress = self.machine.to_stored();
+        if self.last_persisted.as_ref() == Some(&progress) {
             return;
         }
-        let unsaved_assignment = self.persisted.is_none().then(|| Arc::clone(&self.assigned));
-        self.persisted = Some(progress.clone());
+        let unsaved_assignment = self.last_persisted.is_none().then(|| Arc::clone(&self.assigned));
+        self.last_persisted = Some(progress.clone());
         let (store, id) = (self.context.store.clone(), self.shared.id);
-        let written = self.context.pool.run(move || {
+        let write = self.context.pool.run(move || {
             if let Some(assigned) = unsaved_assignment {
                 store.put_assigned(&assigned)?;
             }
             store.put_progress(id, &progress)
         });
         let already_failing = std::mem::take(&mut self.persist_failed);
-        if let Ok(Err(error)) = written.await {
+        if let Ok(Err(error)) = write.await {
             // The tasks keep running and the write is retried; only the first failure is logged.
             if !already_failing {
                 let (id, error) = (self.shared.id, error_chain(&error));
                 tracing::error!(%id, error, "cannot persist the state of an allocation");
             }
-            (self.persisted, self.persist_failed) = (None, true);
+            (self.last_persisted, self.persist_failed) = (None, true);
         }
     }
 
@@ -463,41 +472,41 @@ impl Runner {
         self.inbox.close();
         self.context.node.set_active(self.shared.id, false);
         // The servers may have deleted it while it waited to start.
-        let deleted = self.deferred.iter().any(|message| matches!(message, Message::Remove));
-        let mut removed = deleted || self.removal == Removal::WhenTerminal;
+        let deleted = self.deferred_messages.iter().any(|message| matches!(message, RunnerMessage::Remove));
+        let mut should_remove = deleted || self.removal == Removal::WhenTerminal;
         while let Some(message) = self.inbox.recv().await {
             match message {
-                Message::Remove => removed = true,
-                Message::Restart(_, reply) | Message::RestartNow(_, reply) => {
+                RunnerMessage::Remove => should_remove = true,
+                RunnerMessage::RestartRequest(_, reply) | RunnerMessage::RestartNow(_, reply) => {
                     drop(reply.send(Err(RequestError::ShouldNotRun)))
                 }
-                Message::Signal(_, _, reply) => drop(reply.send(Err(RequestError::NotRunning))),
+                RunnerMessage::Signal(_, _, reply) => drop(reply.send(Err(RequestError::NotRunning))),
                 _ => {}
             }
         }
-        let finished = self.machine.tasks().values().map(|task| task.state().finished_at).max();
-        let terminated_at = finished.filter(|time| time.0 > 0).unwrap_or_else(|| self.context.runtime.clock.now());
-        self.shared.end(terminated_at);
-        if removed {
-            remove(&self.context, &self.shared).await;
+        let finished_at = self.machine.tasks().values().map(|task| task.state().finished_at).max();
+        let terminated_at = finished_at.filter(|time| time.0 > 0).unwrap_or_else(|| self.context.runtime.clock.now());
+        self.shared.mark_terminal(terminated_at);
+        if should_remove {
+            remove_allocation(&self.context, &self.shared).await;
         }
     }
 }
 
 /// Removes the files of a terminal allocation, and anything left by executors that were killed before they could clean
 /// up.
-pub async fn remove(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
+pub async fn remove_allocation(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
     let _exclusive = shared.lock_files().await;
     let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
-    let persisted = context.store.clone();
-    for task in context.pool.run(move || persisted.executors(id)).await.unwrap_or_default() {
-        let files = context.store.executor(id, &task);
+    let listing_store = context.store.clone();
+    for task in context.pool.run(move || listing_store.tasks_with_executors(id)).await.unwrap_or_default() {
+        let files = context.store.executor_dir(id, &task);
         let assigned = Arc::clone(&shared.lock().assigned);
         driver::destroy_task(context, &assigned, &task).await;
         context.supervisor.remove_leftovers(&TaskHandleId::new(id.to_string(), task), &files).await;
     }
     Hooks::new(context, shared).destroy().await;
-    let removed = context.removal_pool.run(move || {
+    let removal = context.removal_pool.run(move || {
         let destroyed = directory.destroy().map_err(|error| error_chain(&error));
         if destroyed.is_err() {
             // Emptying the trash is retried periodically, and there no successor can mistake the remaining files for
@@ -506,34 +515,36 @@ pub async fn remove(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
         }
         store.remove(id).map_err(|error| error_chain(&error)).and(destroyed)
     });
-    if let Ok(Err(error)) = removed.await {
+    if let Ok(Err(error)) = removal.await {
         tracing::error!(%id, error, "cannot remove an allocation's files");
     }
 }
 
 /// Whether the persisted assignment differs. Client status and health are ignored, because the servers resend them each
 /// time.
-fn is_outdated(persisted: &AssignedAllocation, now: &AssignedAllocation) -> bool {
-    let (client_status, deployment_status) = (now.allocation.client_status, now.allocation.deployment_status.clone());
-    persisted.job != now.job
-        || is_canary(persisted) != is_canary(now)
-        || Allocation { client_status, deployment_status, ..persisted.allocation.clone() } != now.allocation
+fn assignment_changed(persisted: &AssignedAllocation, current: &AssignedAllocation) -> bool {
+    let (client_status, deployment_status) =
+        (current.allocation.client_status, current.allocation.deployment_status.clone());
+    persisted.job != current.job
+        || is_canary(persisted) != is_canary(current)
+        || Allocation { client_status, deployment_status, ..persisted.allocation.clone() } != current.allocation
 }
 
 fn group_rules(assigned: &AssignedAllocation) -> GroupRules {
-    let Some((job, group)) = group_of(assigned) else { return GroupRules::default() };
-    let deployed = assigned.allocation.deployment_id.is_some();
-    let migrates = || group.migrate.as_ref().filter(|_| job.kind == JobType::Service).map(as_update);
+    let Some((job, group)) = job_and_group(assigned) else { return GroupRules::default() };
+    let in_deployment = assigned.allocation.deployment_id.is_some();
+    let migration_health =
+        || group.migrate.as_ref().filter(|_| job.kind == JobType::Service).map(migration_as_update_strategy);
     GroupRules {
         shutdown_delay: group.shutdown_delay.unwrap_or_default(),
-        max_run: group.max_run_duration,
-        health: if deployed { group.update.clone() } else { migrates() },
-        health_purpose: if deployed { HealthPurpose::Deployment } else { HealthPurpose::Migration },
+        max_run_duration: group.max_run_duration,
+        health: if in_deployment { group.update.clone() } else { migration_health() },
+        health_purpose: if in_deployment { HealthPurpose::Deployment } else { HealthPurpose::Migration },
     }
 }
 
 /// A migration evaluates health like an update.
-fn as_update(migrate: &MigrateStrategy) -> UpdateStrategy {
+fn migration_as_update_strategy(migrate: &MigrateStrategy) -> UpdateStrategy {
     let MigrateStrategy { health_check, healthy_deadline, min_healthy_time, max_parallel: _ } = migrate;
     UpdateStrategy {
         health_check: health_check.clone(),
@@ -553,8 +564,8 @@ mod tests {
     }
 
     #[test]
-    fn the_runners_future_excludes_its_start_and_stop_steps() {
-        let future_size = future_size(Runner::run);
+    fn run_future_stays_small() {
+        let future_size = future_size(AllocRunner::run);
         assert!(future_size < 8 << 10, "{future_size} bytes");
     }
 }

@@ -14,17 +14,17 @@ use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use nomadd_supervisor::{Handle, Usage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 
-pub use crate::allocation::assignment::{group_of, is_canary, task_of};
-use crate::allocation::task::{Exit, RestartMode, StartFailure};
+pub use crate::allocation::assignment::{find_task, is_canary, job_and_group};
+use crate::allocation::task::{RestartMode, StartFailure, TaskExit};
 use crate::directory::AllocationDirectory;
 use crate::environment::Credentials;
-use crate::services::registry::Registry;
+use crate::services::registry::ServiceRegistry;
 
 /// The maximum number of concurrent holds on an allocation's files.
 const MAX_HOLDS: u32 = 1024;
 
 /// Prevents the removal of an allocation's files until it is dropped.
-pub type Hold = OwnedSemaphorePermit;
+pub type FileHold = OwnedSemaphorePermit;
 
 /// The shared state of an allocation, and the channel to its runner.
 #[derive(Debug)]
@@ -34,13 +34,13 @@ pub struct SharedAlloc {
     /// The allocation's directory.
     pub directory: AllocationDirectory,
     /// The runner's inbox. It is closed once the allocation is terminal.
-    pub runner: mpsc::Sender<Message>,
-    view: Mutex<View>,
+    pub runner: mpsc::Sender<RunnerMessage>,
+    view: Mutex<AllocView>,
     hook_data: Mutex<HookData>,
-    services: Mutex<Registry>,
+    services: Mutex<ServiceRegistry>,
     adoption_finished: watch::Sender<bool>,
     /// A read-write lock on the files: a reader takes one permit, a removal takes all.
-    holds: Arc<Semaphore>,
+    file_holds: Arc<Semaphore>,
 }
 
 /// What hooks have added to an allocation. It is not persisted.
@@ -72,13 +72,13 @@ pub struct MountedVolume {
 
 /// The current state of an allocation.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct AllocView {
     /// The latest assignment from the servers. The runner may not have processed it yet.
     pub assigned: Arc<AssignedAllocation>,
     /// The state that the client reports.
     pub client_state: AllocationUpdate,
     /// The running processes by task.
-    pub running: SmallMap<Text, Running>,
+    pub running: SmallMap<Text, RunningTask>,
     /// When the allocation became terminal.
     pub terminated_at: Option<Time>,
     /// Whether its directories were created. If not, it never started and took over no files.
@@ -87,7 +87,7 @@ pub struct View {
 
 /// A running process.
 #[derive(Clone, Debug)]
-pub struct Running {
+pub struct RunningTask {
     /// The process.
     pub handle: Handle,
     /// The previous usage sample, for computing percentages.
@@ -96,19 +96,19 @@ pub struct Running {
 
 /// A message to an allocation's runner.
 #[derive(Debug)]
-pub enum Message {
+pub enum RunnerMessage {
     /// The servers sent a new assignment, which is in the view.
     Assigned(UpdateKind),
     /// A task started.
-    Started(Text, Handle, Vec<String>),
+    TaskStarted(Text, Handle, Vec<String>),
     /// A task failed to start.
-    Failed(Text, StartFailure),
+    StartFailed(Text, StartFailure),
     /// A task's process exited.
-    Exited(Text, Exit),
+    TaskExited(Text, TaskExit),
     /// A driver message for a task.
     DriverEvent(Text, DriverEvent),
     /// The start of a task was cancelled.
-    Cancelled(Text),
+    StartCancelled(Text),
     /// A hook records an event on one task, or on all.
     Event(Option<Text>, TaskEvent),
     /// A hook restarts one task, or all, for a reason.
@@ -120,17 +120,17 @@ pub enum Message {
     /// Servers did not store the services.
     ResendServices,
     /// Restart tasks.
-    Restart(Restart, Reply),
+    RestartRequest(RestartRequest, ReplySender),
     /// The group's services are deregistered and its shutdown delay has passed: restart the tasks now.
-    RestartNow(Restart, Reply),
+    RestartNow(RestartRequest, ReplySender),
     /// The old processes of a restart of all tasks have exited.
-    RestartedAll,
+    RestartFinished,
     /// Send a signal to the running tasks, or to one.
-    Signal(Option<Text>, String, Reply),
+    Signal(Option<Text>, String, ReplySender),
     /// The servers have been unreachable for longer than `stop_on_client_after`.
-    OutOfContact,
+    DisconnectTimeout,
     /// The agent is exiting and removes everything (`-dev`).
-    End,
+    AgentShutdown,
     /// The host is shutting down: stop gracefully and resume after the boot.
     HostShutdown,
     /// The servers have deleted the allocation: stop it and remove its files and state.
@@ -139,15 +139,15 @@ pub enum Message {
 
 /// Which tasks are restarted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Restart {
+pub enum RestartRequest {
     /// All running tasks.
-    Running,
+    RunningTasks,
     /// One running task.
     Task(Text),
     /// The running ones, for a reason that a hook gives.
     ByHook(String, RestartMode),
     /// All tasks, including finished ones.
-    All,
+    AllTasks,
 }
 
 /// Why the servers sent an allocation.
@@ -160,7 +160,7 @@ pub enum UpdateKind {
 }
 
 /// The channel for the result of a request.
-pub type Reply = oneshot::Sender<Result<(), RequestError>>;
+pub type ReplySender = oneshot::Sender<Result<(), RequestError>>;
 
 /// Why a request to an allocation fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -182,13 +182,13 @@ pub enum RequestError {
         "Could not collect alloc \"{0}\", because its replacement needs its files and the servers do not know yet \
          that it has stopped: retry when they are reachable and have disk space"
     )]
-    NotReported(AllocationId),
+    TerminalStateNotReported(AllocationId),
     /// The task is not running.
     #[error("Task not running")]
     NotRunning,
     /// Some tasks could not be signalled.
     #[error("{}", format_errors(.0))]
-    Tasks(Vec<(String, String)>),
+    SignalFailed(Vec<(String, String)>),
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
@@ -196,10 +196,10 @@ pub enum RequestError {
 
 /// Formats several errors as Nomad does.
 fn format_errors(errors: &[(String, String)]) -> String {
-    let count =
+    let heading =
         if errors.len() == 1 { "1 error occurred:".to_owned() } else { format!("{} errors occurred:", errors.len()) };
     let lines = errors.iter().map(|(task, error)| format!("\n\t* Failed to signal task: {task}, err: {error}"));
-    format!("{count}{}", lines.collect::<String>())
+    format!("{heading}{}", lines.collect::<String>())
 }
 
 impl SharedAlloc {
@@ -207,12 +207,12 @@ impl SharedAlloc {
     pub fn new(
         directory: AllocationDirectory,
         assigned: Arc<AssignedAllocation>,
-        runner: mpsc::Sender<Message>,
+        runner: mpsc::Sender<RunnerMessage>,
     ) -> Self {
         let (client_state, running) = (AllocationUpdate::default(), SmallMap::new());
-        let (id, has_directories) = (assigned.allocation.id, directory.shared().is_dir());
-        let view = Mutex::new(View { assigned, client_state, running, terminated_at: None, has_directories });
-        let holds = Arc::new(Semaphore::new(MAX_HOLDS as usize));
+        let (id, has_directories) = (assigned.allocation.id, directory.shared_dir().is_dir());
+        let view = Mutex::new(AllocView { assigned, client_state, running, terminated_at: None, has_directories });
+        let file_holds = Arc::new(Semaphore::new(MAX_HOLDS as usize));
         Self {
             id,
             directory,
@@ -221,23 +221,23 @@ impl SharedAlloc {
             hook_data: Mutex::default(),
             services: Mutex::default(),
             adoption_finished: watch::Sender::new(false),
-            holds,
+            file_holds,
         }
     }
     /// Prevents the removal of the files; `None` if they are being removed.
-    pub fn hold(&self) -> Option<Hold> {
-        Arc::clone(&self.holds).try_acquire_owned().ok()
+    pub fn try_hold_files(&self) -> Option<FileHold> {
+        Arc::clone(&self.file_holds).try_acquire_owned().ok()
     }
     /// Whether a hold on the files exists.
-    pub fn is_held(&self) -> bool {
-        self.holds.available_permits() < MAX_HOLDS as usize
+    pub fn has_file_holds(&self) -> bool {
+        self.file_holds.available_permits() < MAX_HOLDS as usize
     }
     /// Waits until no hold exists, and blocks new holds until the permit is dropped.
     pub async fn lock_files(&self) -> Option<SemaphorePermit<'_>> {
-        self.holds.acquire_many(MAX_HOLDS).await.ok()
+        self.file_holds.acquire_many(MAX_HOLDS).await.ok()
     }
     /// Stores a new assignment. One without a job keeps the current job.
-    pub fn assign(&self, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
+    pub fn set_assignment(&self, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
         let mut view = self.lock();
         if assigned.job.is_none() {
             assigned.job.clone_from(&view.assigned.job);
@@ -249,14 +249,14 @@ impl SharedAlloc {
         drop(view);
         // This must not block other allocations. A finished runner needs no message, and one with a full inbox checks
         // the view anyway.
-        drop(self.runner.try_send(Message::Assigned(update_kind)));
+        drop(self.runner.try_send(RunnerMessage::Assigned(update_kind)));
     }
     /// Marks the allocation as stopped, because the servers have deleted it.
     pub fn mark_deleted(&self) {
         Arc::make_mut(&mut self.lock().assigned).allocation.desired_status = DesiredStatus::Stop;
     }
     /// Marks the allocation as terminal.
-    pub fn end(&self, terminated_at: Time) {
+    pub fn mark_terminal(&self, terminated_at: Time) {
         let mut view = self.lock();
         view.terminated_at = Some(terminated_at);
         view.drop_unused_fields();
@@ -281,7 +281,7 @@ impl SharedAlloc {
         Arc::clone(&self.lock().assigned)
     }
     /// The registered services and their checks, locked.
-    pub(crate) fn services(&self) -> MutexGuard<'_, Registry> {
+    pub(crate) fn services(&self) -> MutexGuard<'_, ServiceRegistry> {
         self.services.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Removes the tokens and secrets of a task from the message of one of its events.
@@ -297,20 +297,25 @@ impl SharedAlloc {
         self.hook_data.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Locks the current state.
-    pub fn lock(&self) -> MutexGuard<'_, View> {
+    pub fn lock(&self) -> MutexGuard<'_, AllocView> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl View {
-    /// Whether it became terminal less than `span` ago and `is_retained` accepts its ephemeral disk.
-    pub fn left_disk_recently(&self, is_retained: impl Fn(&EphemeralDisk) -> bool, span: Duration, now: Time) -> bool {
-        let ended = self.terminated_at.is_some_and(|terminated_at| now.since(terminated_at) < span);
-        ended && self.group().is_some_and(|(_, group)| is_retained(&group.ephemeral_disk))
+impl AllocView {
+    /// Whether it became terminal less than `max_age` ago and `is_retained` accepts its ephemeral disk.
+    pub fn has_recently_retained_disk(
+        &self,
+        is_retained: impl Fn(&EphemeralDisk) -> bool,
+        max_age: Duration,
+        now: Time,
+    ) -> bool {
+        let is_recent = self.terminated_at.is_some_and(|terminated_at| now.since(terminated_at) < max_age);
+        is_recent && self.group().is_some_and(|(_, group)| is_retained(&group.ephemeral_disk))
     }
     /// Its job and group.
     pub fn group(&self) -> Option<(&Job, &TaskGroup)> {
-        group_of(&self.assigned)
+        job_and_group(&self.assigned)
     }
     /// Whether a task has yet to start or restart. After a boot the task states are still those from before it.
     pub fn has_unstarted_task(&self) -> bool {
@@ -345,7 +350,7 @@ impl View {
     }
     /// A task of its group.
     pub fn task(&self, name: &str) -> Option<&Task> {
-        task_of(&self.assigned, name)
+        find_task(&self.assigned, name)
     }
     /// Drops the task states and resources of a terminal allocation's assignment, to save memory.
     fn drop_unused_fields(&mut self) {
@@ -371,51 +376,51 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_waiting_if_it_is_not_dead_and_has_no_process() {
+    fn task_is_unstarted_if_it_is_not_dead_and_has_no_process() {
         let shared = shared(AssignedAllocation::default());
-        let waits = |state| {
+        let is_unstarted = |state| {
             let task = TaskState { state, ..TaskState::default() };
             shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
             shared.lock().has_unstarted_task()
         };
         // A task can be recorded as running after a power loss.
         let states = [TaskStatus::Pending, TaskStatus::Running, TaskStatus::Dead];
-        assert_eq!(states.map(waits), [true, true, false]);
-        shared.end(Time(1));
-        assert!(!waits(TaskStatus::Pending));
+        assert_eq!(states.map(is_unstarted), [true, true, false]);
+        shared.mark_terminal(Time(1));
+        assert!(!is_unstarted(TaskStatus::Pending));
     }
 
     #[test]
     fn a_failed_image_pull_does_not_block_image_collection() {
         let shared = shared(AssignedAllocation::default());
-        for (what, waits) in [("pull", false), ("load", false), ("use", true)] {
+        for (verb, is_unstarted) in [("pull", false), ("load", false), ("use", true)] {
             let error = PrepareError::Image {
-                what,
+                operation: verb,
                 image: "redis".into(),
                 reason: "no space left on device".into(),
                 recoverable: true,
             }
             .to_string();
-            let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with(detail::DRIVER_ERROR, error);
+            let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with_detail(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
             shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
-            assert_eq!(shared.lock().has_unstarted_task(), waits, "{what}");
+            assert_eq!(shared.lock().has_unstarted_task(), is_unstarted, "{verb}");
         }
     }
 
     #[test]
-    fn a_terminal_allocation_stays_small_after_later_assignments() {
-        let client_state = || {
+    fn terminal_allocation_drops_task_states_of_later_assignments() {
+        let assignment = || {
             let task_states = SmallMap::from([(Text::from("t"), TaskState::default())]);
             AssignedAllocation { allocation: Allocation { task_states, ..Allocation::default() }, job: None }
         };
-        let shared = shared(client_state());
+        let shared = shared(assignment());
         let tasks = || shared.lock().assigned.allocation.task_states.len();
-        shared.assign(client_state(), UpdateKind::Change);
+        shared.set_assignment(assignment(), UpdateKind::Change);
         assert_eq!(tasks(), 1);
-        shared.end(Time(1));
+        shared.mark_terminal(Time(1));
         assert_eq!(tasks(), 0);
-        shared.assign(client_state(), UpdateKind::Resync);
+        shared.set_assignment(assignment(), UpdateKind::Resync);
         assert_eq!(tasks(), 0);
     }
 }

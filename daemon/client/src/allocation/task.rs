@@ -9,8 +9,8 @@ use nomadd_model::{
 };
 use nomadd_text::without_errno;
 
-use crate::allocation::restart::{Outcome, RestartTracker, Verdict};
-use crate::allocation::rules::{Role, Rules};
+use crate::allocation::restart::{AttemptOutcome, RestartDecision, RestartTracker};
+use crate::allocation::rules::{LifecycleRole, TaskRules};
 
 /// How many events of a task are kept.
 const MAX_EVENTS: usize = 10;
@@ -56,10 +56,10 @@ api_struct! {
         pub state: TaskState = "State",
         pub phase: Phase = "Phase",
         pub delay_until: Time = "Until",
-        pub kill: KillMode = "Kill",
-        pub restart: RestartMode = "Restart",
+        pub kill_mode: KillMode = "Kill",
+        pub restart_mode: RestartMode = "Restart",
         pub restart_count: i64 = "RestartCount",
-        pub restart_window: Time = "RestartWindow",
+        pub restart_interval_start: Time = "RestartWindow",
         /// The time of the last handled exit, which distinguishes it from a later one.
         pub last_exit: Time = "LastExit",
     }
@@ -67,7 +67,7 @@ api_struct! {
 
 /// The exit status of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Exit {
+pub struct TaskExit {
     /// The exit code, or 128 plus the signal that killed it.
     pub code: i32,
     /// The signal, or 0.
@@ -77,37 +77,37 @@ pub struct Exit {
     /// Further details for the task event.
     pub message: String,
     /// When it exited, or zero if that is unknown.
-    pub at: Time,
+    pub exited_at: Time,
 }
 
 /// Why a task did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartFailure {
     /// Which step failed.
-    pub step: Step,
+    pub step: StartStep,
     /// The error message.
     pub message: String,
     /// Whether a retry may succeed.
-    pub retry: Recoverability,
+    pub recoverability: Recoverability,
 }
 
 impl StartFailure {
     /// A failure of the given step.
-    pub fn new(step: Step, message: impl ToString, retry: Recoverability) -> Self {
-        Self { step, message: message.to_string(), retry }
+    pub fn new(step: StartStep, message: impl ToString, recoverability: Recoverability) -> Self {
+        Self { step, message: message.to_string(), recoverability }
     }
     /// A setup failure after which the restart policy applies.
     pub fn recoverable(message: impl ToString) -> Self {
-        Self::new(Step::Setup, message, Recoverability::Recoverable)
+        Self::new(StartStep::Setup, message, Recoverability::Recoverable)
     }
     /// A setup failure that fails the task at once.
     pub fn fatal(message: impl ToString) -> Self {
-        Self::new(Step::Setup, message, Recoverability::Fatal)
+        Self::new(StartStep::Setup, message, Recoverability::Fatal)
     }
     /// A failure of the driver to prepare the task.
-    pub fn of_driver(error: &PrepareError) -> Self {
+    pub fn from_prepare_error(error: &PrepareError) -> Self {
         Self::new(
-            Step::Driver,
+            StartStep::Driver,
             error,
             if error.is_recoverable() { Recoverability::Recoverable } else { Recoverability::Fatal },
         )
@@ -116,7 +116,7 @@ impl StartFailure {
 
 /// The steps of a start that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum StartStep {
     /// Directories, environment.
     Setup,
     /// The task's configuration.
@@ -138,22 +138,22 @@ pub enum Recoverability {
 
 /// An input of the task's state machine.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Input {
+pub enum TaskInput {
     /// The lifecycle lets it start.
-    Begin,
+    Start,
     /// Its process has started.
     Started {
         /// The start time.
-        at: Time,
+        started_at: Time,
         /// Settings that the host cannot provide or enforce.
-        notes: Vec<String>,
+        warnings: Vec<String>,
     },
     /// It could not be started.
     StartFailed(StartFailure),
     /// Its start was cancelled because it is being killed.
     StartCancelled,
     /// Its process exited.
-    Exited(Exit),
+    Exited(TaskExit),
     /// Time has passed.
     Tick,
     /// Stops the task permanently.
@@ -180,7 +180,7 @@ pub enum Input {
     /// After an agent restart: its process is still running.
     Adopted {
         /// The start time, used if the start was not persisted.
-        at: Time,
+        started_at: Time,
     },
     /// After an agent restart: its start had not created a process.
     NotStarted,
@@ -203,23 +203,23 @@ pub enum Action {
 }
 
 /// Shifts a time unless it is zero.
-pub(super) fn shift(time: &mut Time, by: Duration) {
+pub(super) fn shift_time(time: &mut Time, step: Duration) {
     if time.0 != 0 {
-        *time = Time(time.0.saturating_add(by.0));
+        *time = Time(time.0.saturating_add(step.0));
     }
 }
 
 /// Removes errno numbers from the details of an event, and truncates long ones.
-fn sanitized(event: TaskEvent) -> TaskEvent {
+fn sanitize_event(event: TaskEvent) -> TaskEvent {
     if event.details().all(|(_, text)| text.len() <= MAX_DETAIL_BYTES && without_errno(text).len() == text.len()) {
         return event;
     }
-    let bare = TaskEvent::new(event.kind, event.time);
-    event.details().fold(bare, |clean, (key, text)| {
+    let empty = TaskEvent::new(event.kind, event.time);
+    event.details().fold(empty, |result, (key, text)| {
         let text = without_errno(text);
         match text.len() <= MAX_DETAIL_BYTES {
-            true => clean.with(key, text),
-            false => clean.with(key, format!("{}…", &text[..text.floor_char_boundary(MAX_DETAIL_BYTES)])),
+            true => result.with_detail(key, text),
+            false => result.with_detail(key, format!("{}…", &text[..text.floor_char_boundary(MAX_DETAIL_BYTES)])),
         }
     })
 }
@@ -227,22 +227,22 @@ fn sanitized(event: TaskEvent) -> TaskEvent {
 /// The state machine of one task.
 #[derive(Clone, Debug)]
 pub struct TaskMachine {
-    rules: Rules,
+    rules: TaskRules,
     stored: StoredTask,
     new_events: Vec<TaskEvent>,
 }
 
 impl TaskMachine {
     /// A task that was just received.
-    pub fn new(rules: Rules, now: Time) -> Self {
+    pub fn new(rules: TaskRules, now: Time) -> Self {
         let mut machine = Self { rules, stored: StoredTask::default(), new_events: Vec::new() };
-        machine.event(TaskEvent::new(Kind::Received, now));
+        machine.emit_event(TaskEvent::new(Kind::Received, now));
         machine
     }
     /// Restores a persisted task.
-    pub fn restored(rules: Rules, mut stored: StoredTask) -> Self {
+    pub fn restore(rules: TaskRules, mut stored: StoredTask) -> Self {
         // Events of an earlier release may be of any length.
-        stored.state.events = stored.state.events.into_iter().map(sanitized).collect();
+        stored.state.events = stored.state.events.into_iter().map(sanitize_event).collect();
         Self { rules, stored, new_events: Vec::new() }
     }
     /// The state to persist.
@@ -258,11 +258,11 @@ impl TaskMachine {
         self.stored.phase
     }
     /// The task's settings.
-    pub fn rules(&self) -> &Rules {
+    pub fn rules(&self) -> &TaskRules {
         &self.rules
     }
     /// Applies the rules of an in-place update.
-    pub fn set_rules(&mut self, rules: Rules) {
+    pub fn set_rules(&mut self, rules: TaskRules) {
         self.rules = rules;
     }
     /// Whether it is dead.
@@ -279,7 +279,7 @@ impl TaskMachine {
     }
     /// Whether it is being stopped permanently.
     pub fn is_being_killed(&self) -> bool {
-        self.stored.kill != KillMode::None
+        self.stored.kill_mode != KillMode::None
     }
     /// When the next `Tick` is due.
     pub fn deadline(&self) -> Option<Time> {
@@ -287,34 +287,35 @@ impl TaskMachine {
     }
 
     /// Shifts the deadlines after a step of the wall clock. Past events keep their timestamps.
-    pub fn adjust_for_clock_step(&mut self, by: Duration) {
-        shift(&mut self.stored.delay_until, by);
-        shift(&mut self.stored.restart_window, by);
+    pub fn adjust_for_clock_step(&mut self, step: Duration) {
+        shift_time(&mut self.stored.delay_until, step);
+        shift_time(&mut self.stored.restart_interval_start, step);
         if self.stored.state.state == TaskStatus::Running {
-            shift(&mut self.stored.state.started_at, by);
+            shift_time(&mut self.stored.state.started_at, step);
         }
     }
 
     /// Expires pending delays after a boot, when the clock may be behind the persisted times.
     pub fn resume(&mut self, now: Time) {
         self.stored.delay_until = self.stored.delay_until.min(now);
-        self.stored.restart_window = self.stored.restart_window.min(now);
+        self.stored.restart_interval_start = self.stored.restart_interval_start.min(now);
     }
 
     /// Fails the task if it has not started, because the allocation's setup failed.
     pub fn fail_setup(&mut self, error: &str, now: Time) {
         if matches!(self.stored.phase, Phase::Waiting) {
-            let event = TaskEvent::new(Kind::SetupFailure, now).with(detail::SETUP_ERROR, error);
-            self.event(event.with(detail::FAILS_TASK, true));
+            let event = TaskEvent::new(Kind::SetupFailure, now).with_detail(detail::SETUP_ERROR, error);
+            self.emit_event(event.with_detail(detail::FAILS_TASK, true));
             self.mark_dead(now);
         }
     }
 
     /// Resets the task so that it runs again after the boot, unless it is a main task that had finished by itself.
     pub fn suspend(&mut self) {
-        let was_done = self.stored.kill == KillMode::None && self.rules.role == Role::Main && self.is_dead();
+        let was_done =
+            self.stored.kill_mode == KillMode::None && self.rules.role == LifecycleRole::Main && self.is_dead();
         if !was_done {
-            self.stored.kill = KillMode::None;
+            self.stored.kill_mode = KillMode::None;
             self.reset_to_waiting();
         }
     }
@@ -329,7 +330,7 @@ impl TaskMachine {
             None => {
                 if self.stored.state.started_at.0 != 0 {
                     // Without this event the servers would count the task as completed.
-                    self.event(TaskEvent::new(Kind::Killed, now));
+                    self.emit_event(TaskEvent::new(Kind::Killed, now));
                 }
                 self.mark_dead(now);
             }
@@ -337,7 +338,7 @@ impl TaskMachine {
     }
 
     /// Records an event.
-    pub fn event(&mut self, event: TaskEvent) {
+    pub fn emit_event(&mut self, event: TaskEvent) {
         let state = &mut self.stored.state;
         if event.detail(detail::FAILS_TASK) == "true" {
             state.failed = true;
@@ -345,7 +346,7 @@ impl TaskMachine {
         if state.events.len() >= MAX_EVENTS {
             state.events.remove(0);
         }
-        let event = sanitized(event);
+        let event = sanitize_event(event);
         self.new_events.push(event.clone());
         state.events.push(event);
     }
@@ -355,61 +356,67 @@ impl TaskMachine {
         std::mem::take(&mut self.new_events)
     }
 
-    /// Marks a running task for a restart that begins with [`Input::BeginQueuedRestart`].
+    /// Marks a running task for a restart that begins with [`TaskInput::BeginQueuedRestart`].
     pub fn queue_restart(&mut self, reason: &str, mode: RestartMode, now: Time) {
         if self.stored.phase == Phase::Running {
-            self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
+            self.emit_event(TaskEvent::new(Kind::RestartSignal, now).with_detail(detail::RESTART_REASON, reason));
             if !self.will_rerun() {
-                self.stored.restart = mode;
+                self.stored.restart_mode = mode;
             }
         }
     }
 
     /// Whether the task is to be restarted and its old process has not exited yet.
     pub fn is_restarting(&self) -> bool {
-        self.stored.restart != RestartMode::None
+        self.stored.restart_mode != RestartMode::None
             && matches!(self.stored.phase, Phase::Running | Phase::ShutdownDelay | Phase::Stopping)
     }
 
     /// Handles an input and returns the action to perform.
-    pub fn handle(&mut self, input: Input, now: Time, seed: u64) -> Option<Action> {
+    pub fn handle(&mut self, input: TaskInput, now: Time, seed: u64) -> Option<Action> {
         let phase = self.stored.phase;
         match (input, phase) {
-            (Input::Rerun { reason }, _) if self.stored.kill == KillMode::None => self.rerun(reason, now),
+            (TaskInput::Rerun { reason }, _) if self.stored.kill_mode == KillMode::None => self.rerun(reason, now),
             (_, Phase::Dead) => None,
-            (Input::Begin, Phase::Waiting) => {
-                self.event(TaskEvent::new(Kind::Setup, now).with(detail::MESSAGE, "Building Task Directory"));
+            (TaskInput::Start, Phase::Waiting) => {
+                self.emit_event(
+                    TaskEvent::new(Kind::Setup, now).with_detail(detail::MESSAGE, "Building Task Directory"),
+                );
                 Some(self.start())
             }
-            (Input::Started { at, notes }, Phase::Starting) => self.started(at, &notes, now),
-            (Input::StartFailed(failure), Phase::Starting) => self.start_failed(failure, now, seed),
-            (Input::StartCancelled, Phase::Starting) => self.after_attempt(Outcome::NotStarted, now, seed),
+            (TaskInput::Started { started_at, warnings }, Phase::Starting) => {
+                self.on_started(started_at, &warnings, now)
+            }
+            (TaskInput::StartFailed(failure), Phase::Starting) => self.on_start_failed(failure, now, seed),
+            (TaskInput::StartCancelled, Phase::Starting) => {
+                self.apply_restart_policy(AttemptOutcome::RecoverableStartFailure, now, seed)
+            }
             (
-                Input::Exited(exit),
+                TaskInput::Exited(exit),
                 Phase::Running | Phase::ShutdownDelay | Phase::Stopping | Phase::Starting | Phase::RestartDelay,
-            ) => self.exited(&exit, now, seed),
-            (Input::Tick, Phase::RestartDelay) if now >= self.stored.delay_until => Some(self.start()),
-            (Input::Tick, Phase::ShutdownDelay) if now >= self.stored.delay_until => Some(self.stop()),
-            (Input::Kill { reason, mode }, _) => self.kill(&reason, mode, now),
-            (Input::Restart { reason, mode }, Phase::Running) => {
+            ) => self.on_exited(&exit, now, seed),
+            (TaskInput::Tick, Phase::RestartDelay) if now >= self.stored.delay_until => Some(self.start()),
+            (TaskInput::Tick, Phase::ShutdownDelay) if now >= self.stored.delay_until => Some(self.stop()),
+            (TaskInput::Kill { reason, mode }, _) => self.kill(&reason, mode, now),
+            (TaskInput::Restart { reason, mode }, Phase::Running) => {
                 self.queue_restart(&reason, mode, now);
                 self.begin_stop(KillMode::Delayed, now)
             }
-            (Input::BeginQueuedRestart, Phase::Running) if self.is_restarting() => {
+            (TaskInput::BeginQueuedRestart, Phase::Running) if self.is_restarting() => {
                 self.begin_stop(KillMode::Delayed, now)
             }
-            (Input::Adopted { at }, _) => self.adopted(at, now),
-            (Input::NotStarted, Phase::Starting) if self.stored.kill != KillMode::None => {
+            (TaskInput::Adopted { started_at }, _) => self.on_adopted(started_at, now),
+            (TaskInput::NotStarted, Phase::Starting) if self.stored.kill_mode != KillMode::None => {
                 self.mark_dead(now);
                 None
             }
-            (Input::NotStarted, Phase::Starting) => Some(self.start()),
-            (Input::ProcessLost { message }, _) => self.process_lost(&message, now),
-            (Input::LostWhileStopping, _) if self.stored.kill != KillMode::None => {
+            (TaskInput::NotStarted, Phase::Starting) => Some(self.start()),
+            (TaskInput::ProcessLost { message }, _) => self.on_process_lost(&message, now),
+            (TaskInput::LostWhileStopping, _) if self.stored.kill_mode != KillMode::None => {
                 self.mark_dead(now);
                 None
             }
-            (Input::LostWhileStopping, _) => {
+            (TaskInput::LostWhileStopping, _) => {
                 self.reset_to_waiting();
                 None
             }
@@ -419,7 +426,7 @@ impl TaskMachine {
 
     fn start(&mut self) -> Action {
         self.stored.phase = Phase::Starting;
-        self.stored.restart = RestartMode::None;
+        self.stored.restart_mode = RestartMode::None;
         self.stored.state.state = TaskStatus::Pending;
         Action::Start
     }
@@ -429,66 +436,66 @@ impl TaskMachine {
         Action::Stop
     }
 
-    fn started(&mut self, at: Time, notes: &[String], now: Time) -> Option<Action> {
-        let first = self.stored.state.restarts == 0;
-        for note in notes.iter().filter(|_| first) {
-            self.event(TaskEvent::new(Kind::NotEnforced, now).with(detail::MESSAGE, note));
+    fn on_started(&mut self, started_at: Time, warnings: &[String], now: Time) -> Option<Action> {
+        let is_first_start = self.stored.state.restarts == 0;
+        for warning in warnings.iter().filter(|_| is_first_start) {
+            self.emit_event(TaskEvent::new(Kind::NotEnforced, now).with_detail(detail::MESSAGE, warning));
         }
         self.stored.phase = Phase::Running;
         self.stored.state.state = TaskStatus::Running;
-        self.stored.state.started_at = at;
-        self.event(TaskEvent::new(Kind::Started, at));
-        match self.stored.kill {
+        self.stored.state.started_at = started_at;
+        self.emit_event(TaskEvent::new(Kind::Started, started_at));
+        match self.stored.kill_mode {
             KillMode::None if self.will_rerun() => Some(self.stop()),
             KillMode::None => None,
             mode => self.begin_stop(mode, now),
         }
     }
 
-    fn start_failed(&mut self, failure: StartFailure, now: Time, seed: u64) -> Option<Action> {
+    fn on_start_failed(&mut self, failure: StartFailure, now: Time, seed: u64) -> Option<Action> {
         let (kind, key) = match failure.step {
-            Step::Setup => (Kind::SetupFailure, detail::SETUP_ERROR),
-            Step::Validation => (Kind::FailedValidation, detail::VALIDATION_ERROR),
-            Step::Artifact => (Kind::ArtifactDownloadFailed, detail::DOWNLOAD_ERROR),
-            Step::Driver => (Kind::DriverFailure, detail::DRIVER_ERROR),
+            StartStep::Setup => (Kind::SetupFailure, detail::SETUP_ERROR),
+            StartStep::Validation => (Kind::FailedValidation, detail::VALIDATION_ERROR),
+            StartStep::Artifact => (Kind::ArtifactDownloadFailed, detail::DOWNLOAD_ERROR),
+            StartStep::Driver => (Kind::DriverFailure, detail::DRIVER_ERROR),
         };
-        self.event(TaskEvent::new(kind, now).with(key, failure.message));
-        let outcome = match failure.retry {
-            Recoverability::Recoverable => Outcome::NotStarted,
-            Recoverability::Fatal => Outcome::FatalStartFailure,
+        self.emit_event(TaskEvent::new(kind, now).with_detail(key, failure.message));
+        let outcome = match failure.recoverability {
+            Recoverability::Recoverable => AttemptOutcome::RecoverableStartFailure,
+            Recoverability::Fatal => AttemptOutcome::FatalStartFailure,
         };
-        self.after_attempt(outcome, now, seed)
+        self.apply_restart_policy(outcome, now, seed)
     }
 
-    fn exited(&mut self, exit: &Exit, now: Time, seed: u64) -> Option<Action> {
-        self.stored.last_exit = exit.at;
+    fn on_exited(&mut self, exit: &TaskExit, now: Time, seed: u64) -> Option<Action> {
+        self.stored.last_exit = exit.exited_at;
         let message = match (exit.out_of_memory, exit.message.as_str()) {
             (true, "") => "OOM Killed",
             (_, message) => message,
         };
-        let mut event = TaskEvent::new(Kind::Terminated, if exit.at.0 == 0 { now } else { exit.at })
-            .with(detail::EXIT_CODE, exit.code)
-            .with(detail::SIGNAL, exit.signal)
-            .with(detail::EXIT_MESSAGE, message);
-        event = event.with(detail::OOM_KILLED, exit.out_of_memory);
-        self.event(event);
-        let outcome = match self.stored.restart {
-            RestartMode::Requested | RestartMode::Rerun => Outcome::Requested,
-            RestartMode::Failure => Outcome::Failure,
-            RestartMode::None if exit.code == 0 && exit.signal == 0 && !exit.out_of_memory => Outcome::Success,
-            RestartMode::None => Outcome::Failure,
+        let mut event = TaskEvent::new(Kind::Terminated, if exit.exited_at.0 == 0 { now } else { exit.exited_at })
+            .with_detail(detail::EXIT_CODE, exit.code)
+            .with_detail(detail::SIGNAL, exit.signal)
+            .with_detail(detail::EXIT_MESSAGE, message);
+        event = event.with_detail(detail::OOM_KILLED, exit.out_of_memory);
+        self.emit_event(event);
+        let outcome = match self.stored.restart_mode {
+            RestartMode::Requested | RestartMode::Rerun => AttemptOutcome::RestartRequested,
+            RestartMode::Failure => AttemptOutcome::Failure,
+            RestartMode::None if exit.code == 0 && exit.signal == 0 && !exit.out_of_memory => AttemptOutcome::Success,
+            RestartMode::None => AttemptOutcome::Failure,
         };
-        self.after_attempt(outcome, now, seed)
+        self.apply_restart_policy(outcome, now, seed)
     }
 
     fn rerun(&mut self, reason: String, now: Time) -> Option<Action> {
         if self.stored.phase == Phase::Waiting {
             return None;
         }
-        self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
+        self.emit_event(TaskEvent::new(Kind::RestartSignal, now).with_detail(detail::RESTART_REASON, reason));
         match self.stored.phase {
             Phase::Running => {
-                self.stored.restart = RestartMode::Rerun;
+                self.stored.restart_mode = RestartMode::Rerun;
                 self.begin_stop(KillMode::Delayed, now)
             }
             Phase::Dead | Phase::RestartDelay => {
@@ -496,7 +503,7 @@ impl TaskMachine {
                 None
             }
             _ => {
-                self.stored.restart = RestartMode::Rerun;
+                self.stored.restart_mode = RestartMode::Rerun;
                 None
             }
         }
@@ -505,7 +512,7 @@ impl TaskMachine {
     /// Resets the task, so that it starts again when the lifecycle allows.
     fn reset_to_waiting(&mut self) {
         self.stored.phase = Phase::Waiting;
-        self.stored.restart = RestartMode::None;
+        self.stored.restart_mode = RestartMode::None;
         let state = &mut self.stored.state;
         (state.state, state.failed) = (TaskStatus::Pending, false);
         (state.started_at, state.finished_at) = (Time(0), Time(0));
@@ -513,38 +520,39 @@ impl TaskMachine {
 
     /// Whether it will restart in lifecycle order.
     pub fn will_rerun(&self) -> bool {
-        self.stored.restart == RestartMode::Rerun
+        self.stored.restart_mode == RestartMode::Rerun
     }
 
     /// Applies the restart policy after an attempt.
-    fn after_attempt(&mut self, outcome: Outcome, now: Time, seed: u64) -> Option<Action> {
-        if self.stored.kill != KillMode::None {
-            self.event(TaskEvent::new(Kind::Killed, now));
+    fn apply_restart_policy(&mut self, outcome: AttemptOutcome, now: Time, seed: u64) -> Option<Action> {
+        if self.stored.kill_mode != KillMode::None {
+            self.emit_event(TaskEvent::new(Kind::Killed, now));
             self.mark_dead(now);
             return None;
         }
-        let mut tracker = RestartTracker { count: self.stored.restart_count, window: self.stored.restart_window };
-        let verdict = tracker.decide(&self.rules.restart, self.rules.on_success, outcome, now, seed);
-        (self.stored.restart_count, self.stored.restart_window) = (tracker.count, tracker.window);
-        match verdict {
-            Verdict::Complete => {
+        let mut tracker =
+            RestartTracker { count: self.stored.restart_count, interval_start: self.stored.restart_interval_start };
+        let decision = tracker.decide(&self.rules.restart, self.rules.on_success, outcome, now, seed);
+        (self.stored.restart_count, self.stored.restart_interval_start) = (tracker.count, tracker.interval_start);
+        match decision {
+            RestartDecision::Complete => {
                 self.mark_dead(now);
                 None
             }
-            Verdict::Fail { reason } => {
-                self.event(
+            RestartDecision::Fail { reason } => {
+                self.emit_event(
                     TaskEvent::new(Kind::NotRestarting, now)
-                        .with(detail::RESTART_REASON, reason)
-                        .with(detail::FAILS_TASK, true),
+                        .with_detail(detail::RESTART_REASON, reason)
+                        .with_detail(detail::FAILS_TASK, true),
                 );
                 self.mark_dead(now);
                 None
             }
-            Verdict::Restart { delay, reason } => {
-                self.event(
+            RestartDecision::Restart { delay, reason } => {
+                self.emit_event(
                     TaskEvent::new(Kind::Restarting, now)
-                        .with(detail::RESTART_REASON, reason)
-                        .with(detail::START_DELAY, delay.as_nanos()),
+                        .with_detail(detail::RESTART_REASON, reason)
+                        .with_detail(detail::START_DELAY, delay.as_nanos()),
                 );
                 self.stored.state.restarts += 1;
                 self.stored.state.last_restart = now;
@@ -561,29 +569,29 @@ impl TaskMachine {
     }
 
     fn kill(&mut self, reason: &str, mode: KillMode, now: Time) -> Option<Action> {
-        if self.stored.kill != KillMode::None {
+        if self.stored.kill_mode != KillMode::None {
             // A second kill can only skip the shutdown delay.
             let skip_delay = self.stored.phase == Phase::ShutdownDelay && mode == KillMode::Immediate;
             return skip_delay.then(|| self.stop());
         }
-        self.stored.kill = mode;
+        self.stored.kill_mode = mode;
         if self.stored.phase == Phase::Waiting {
             self.mark_dead(now);
             return None;
         }
         let timeout = if reason.is_empty() { self.rules.kill_timeout.as_nanos() } else { 0 };
-        let event = TaskEvent::new(Kind::Killing, now).with(detail::KILL_REASON, reason);
-        self.event(if timeout == 0 { event } else { event.with(detail::KILL_TIMEOUT, timeout) });
+        let event = TaskEvent::new(Kind::Killing, now).with_detail(detail::KILL_REASON, reason);
+        self.emit_event(if timeout == 0 { event } else { event.with_detail(detail::KILL_TIMEOUT, timeout) });
         match self.stored.phase {
             Phase::Running => self.begin_stop(mode, now),
             Phase::RestartDelay => {
-                self.event(TaskEvent::new(Kind::Killed, now));
+                self.emit_event(TaskEvent::new(Kind::Killed, now));
                 self.mark_dead(now);
                 None
             }
             // A restart had begun the shutdown delay.
             Phase::ShutdownDelay if mode == KillMode::Immediate => Some(self.stop()),
-            // `started` continues for a starting task, and `exited` for a stopping one.
+            // `on_started` continues for a starting task, and `on_exited` for a stopping one.
             _ => None,
         }
     }
@@ -594,7 +602,7 @@ impl TaskMachine {
             return Some(self.stop());
         }
         let kind = if mode == KillMode::Immediate { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
-        self.event(TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
+        self.emit_event(TaskEvent::new(kind, now).with_detail(detail::DELAY, delay.as_nanos()));
         if mode == KillMode::Immediate {
             return Some(self.stop());
         }
@@ -603,28 +611,28 @@ impl TaskMachine {
         None
     }
 
-    fn adopted(&mut self, at: Time, now: Time) -> Option<Action> {
+    fn on_adopted(&mut self, started_at: Time, now: Time) -> Option<Action> {
         match self.stored.phase {
             // The agent exited before it persisted the start.
             Phase::Starting | Phase::RestartDelay | Phase::Waiting => {
                 self.stored.phase = Phase::Starting;
-                self.started(at, &[], now)
+                self.on_started(started_at, &[], now)
             }
             Phase::Stopping => Some(Action::Stop),
             _ => None,
         }
     }
 
-    fn process_lost(&mut self, message: &str, now: Time) -> Option<Action> {
+    fn on_process_lost(&mut self, message: &str, now: Time) -> Option<Action> {
         match self.stored.phase {
             Phase::Waiting | Phase::RestartDelay => None,
-            _ if self.stored.kill != KillMode::None => {
-                self.event(TaskEvent::new(Kind::Killed, now));
+            _ if self.stored.kill_mode != KillMode::None => {
+                self.emit_event(TaskEvent::new(Kind::Killed, now));
                 self.mark_dead(now);
                 None
             }
             _ => {
-                self.event(TaskEvent::new(Kind::RestoreFailed, now).with(detail::MESSAGE, message));
+                self.emit_event(TaskEvent::new(Kind::RestoreFailed, now).with_detail(detail::MESSAGE, message));
                 Some(self.start())
             }
         }

@@ -10,13 +10,13 @@ use nomadd_supervisor::ExecRequest;
 use serde_json::Value;
 
 use crate::allocation::network;
-use crate::allocation::shared::{SharedAlloc, group_of, task_of};
+use crate::allocation::shared::{SharedAlloc, find_task, job_and_group};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
-use crate::environment::{Credentials, Environment, Source};
+use crate::environment::{Credentials, Environment, EnvironmentInputs};
 
 /// The environment of a task as its process, its driver's configuration and its exec sessions get it.
-pub fn of_task(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
+pub fn for_task(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
     let credentials = shared.hook_data().credentials.get(name).cloned().unwrap_or_default();
     let mut environment = with_credentials(context, shared, name, &credentials)?;
     for variables in shared.hook_data().environment.get(name).into_iter().flat_map(BTreeMap::values) {
@@ -37,18 +37,18 @@ fn with_credentials(
     credentials: &Credentials,
 ) -> Option<Environment> {
     let assigned = shared.assigned();
-    let task = task_of(&assigned, name)?;
+    let task = find_task(&assigned, name)?;
     let task_dirs = shared.directory.task(name);
     // A task with its own root file system sees its directories at fixed paths.
     let paths = match context.drivers.capabilities(&task.driver).map(|driver| driver.host_paths) {
-        Some(Support::No) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
-        _ => [shared.directory.shared(), task_dirs.local, task_dirs.secrets],
+        Some(Support::Unsupported) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
+        _ => [shared.directory.shared_dir(), task_dirs.local, task_dirs.secrets],
     };
     build(context, &assigned, task, &paths, credentials)
 }
 
 /// The environment of the group, without task-specific variables.
-pub fn of_group(
+pub fn for_group(
     context: &Context,
     directory: &AllocationDirectory,
     assigned: &AssignedAllocation,
@@ -57,15 +57,15 @@ pub fn of_group(
         context,
         assigned,
         &Task::default(),
-        &[directory.shared(), PathBuf::new(), PathBuf::new()],
+        &[directory.shared_dir(), PathBuf::new(), PathBuf::new()],
         &Credentials::default(),
     )
 }
 
 /// The user of a task. Variables of hooks are left out, so that rendered data cannot get a user past the denylist.
-pub fn user(context: &Context, shared: &SharedAlloc, name: &str) -> Option<String> {
+pub fn task_user(context: &Context, shared: &SharedAlloc, name: &str) -> Option<String> {
     let assigned = shared.assigned();
-    let user = task_of(&assigned, name).map(|task| &task.user).filter(|user| !user.is_empty())?;
+    let user = find_task(&assigned, name).map(|task| &task.user).filter(|user| !user.is_empty())?;
     Some(without_hooks(context, shared, name)?.interpolate(user))
 }
 
@@ -74,19 +74,19 @@ pub fn exec_request(context: &Context, shared: &SharedAlloc, name: &str, argv: V
     Some(ExecRequest {
         argv,
         terminal: None,
-        env: of_task(context, shared, name)?.variables().clone(),
+        env: for_task(context, shared, name)?.variables().clone(),
         working_directory: shared.directory.task(name).root,
-        user: user(context, shared, name).filter(|user| !user.is_empty()),
+        user: task_user(context, shared, name).filter(|user| !user.is_empty()),
     })
 }
 
 /// The host paths that the containers of an allocation bind.
 pub fn bind_sources(context: &Context, shared: &SharedAlloc) -> Vec<PathBuf> {
     let assigned = shared.assigned();
-    let tasks = group_of(&assigned).into_iter().flat_map(|(_, group)| &group.tasks);
-    let containers = tasks.filter(|task| nomadd_driver::docker::NAMES.contains(&task.driver.as_str()));
+    let tasks = job_and_group(&assigned).into_iter().flat_map(|(_, group)| &group.tasks);
+    let containers = tasks.filter(|task| nomadd_driver::docker::DRIVER_NAMES.contains(&task.driver.as_str()));
     let sources = containers.filter_map(|task| {
-        let config = of_task(context, shared, &task.name)?.interpolate_value(&Value::Object(task.config.clone()));
+        let config = for_task(context, shared, &task.name)?.interpolate_value(&Value::Object(task.config.clone()));
         Some(nomadd_driver::docker::bind_sources(&config, &shared.directory.task(&task.name).root))
     });
     sources.flatten().collect()
@@ -99,15 +99,16 @@ fn build(
     paths: &[PathBuf; 3],
     credentials: &Credentials,
 ) -> Option<Environment> {
-    let (job, group) = group_of(assigned)?;
+    let (job, group) = job_and_group(assigned)?;
     let [alloc_dir, task_dir, secrets_dir] = paths;
-    let inherits = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
+    let inherits_host_env = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
     let host = context.host_environment.iter().filter(|(name, _)| {
-        inherits == Some(Support::Yes) && nomadd_driver::identity::is_inherited(name, &task.driver, &task.user)
+        inherits_host_env == Some(Support::Supported)
+            && nomadd_driver::identity::is_inherited(name, &task.driver, &task.user)
     });
     let host = host.map(|(name, value)| (name.clone(), value.clone())).collect();
-    let status = network::current(context, assigned).as_deref().and_then(network::status);
-    Some(Environment::build(&Source {
+    let status = network::current_attachment(context, assigned).as_deref().and_then(network::to_network_status);
+    Some(Environment::build(&EnvironmentInputs {
         node: &context.node(),
         region: &context.config.region,
         job,

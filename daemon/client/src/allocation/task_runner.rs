@@ -17,14 +17,14 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::driver::Attempt;
-use crate::allocation::shared::{Message, Running, SharedAlloc, task_of};
+use crate::allocation::shared::{RunnerMessage, RunningTask, SharedAlloc, find_task};
 use crate::allocation::task::StartFailure;
 use crate::context::Context;
 use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
 /// The state of a task that the allocation's runner requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Orders {
+pub struct DesiredState {
     /// How many starts were requested.
     pub starts: u64,
     /// How often the task was restarted.
@@ -42,7 +42,7 @@ pub struct Orders {
 /// The allocation runner's handle to a task runner.
 #[derive(Debug)]
 pub struct TaskControl {
-    orders: watch::Sender<Orders>,
+    desired: watch::Sender<DesiredState>,
     runner: JoinHandle<Option<()>>,
 }
 
@@ -55,47 +55,47 @@ impl TaskControl {
         name: &Text,
         adopted: Option<Handle>,
     ) -> Self {
-        let (orders, receiver) = watch::channel(Orders::default());
+        let (desired, receiver) = watch::channel(DesiredState::default());
         let runner = TaskRunner {
             context: Arc::clone(context),
             shared: Arc::clone(shared),
             name: name.clone(),
             hooks: Vec::new(),
-            orders: receiver,
-            starts: 0,
-            updates: 0,
+            desired: receiver,
+            handled_starts: 0,
+            handled_updates: 0,
         };
-        Self { orders, runner: tasks.spawn(TaskKind::TaskRunner, runner.run(adopted)) }
+        Self { desired, runner: tasks.spawn(TaskKind::TaskRunner, runner.run(adopted)) }
     }
 
     /// Changes the desired state atomically.
-    pub fn order(&self, change: impl FnOnce(&mut Orders)) {
-        self.orders.send_if_modified(|orders| {
-            let before = *orders;
-            change(orders);
-            before != *orders
+    pub fn modify_desired(&self, change: impl FnOnce(&mut DesiredState)) {
+        self.desired.send_if_modified(|desired| {
+            let before = *desired;
+            change(desired);
+            before != *desired
         });
     }
 
     /// Whether a stop of the current process was requested.
     pub fn is_stopping(&self) -> bool {
-        self.orders.borrow().stop.is_some()
+        self.desired.borrow().stop.is_some()
     }
 
     /// Schedules the `update` hooks.
     pub fn update(&self) {
-        self.order(|orders| orders.updates += 1);
+        self.modify_desired(|desired| desired.updates += 1);
     }
 
     /// Stops the runner, and waits for its `stop` hooks.
     pub async fn shut_down(self) {
-        self.order(|orders| orders.exit = true);
+        self.modify_desired(|desired| desired.exit = true);
         drop(self.runner.await);
     }
 }
 
 /// Why a start produced no process.
-enum NotStarted {
+enum StartError {
     Failed(StartFailure),
     Cancelled,
 }
@@ -106,10 +106,10 @@ struct TaskRunner {
     name: Text,
     /// Empty while the task is dead.
     hooks: Vec<(Box<dyn TaskHook>, TaskHandle)>,
-    orders: watch::Receiver<Orders>,
+    desired: watch::Receiver<DesiredState>,
     /// The values of the desired state's counters that were last acted on.
-    starts: u64,
-    updates: u64,
+    handled_starts: u64,
+    handled_updates: u64,
 }
 
 impl TaskRunner {
@@ -119,18 +119,19 @@ impl TaskRunner {
             if let Some((process, origin)) = running.take() {
                 self.supervise(&process, origin).await;
             }
-            let (starts, has_hooks) = (self.starts, !self.hooks.is_empty());
-            let due = |orders: &Orders| orders.exit || orders.starts != starts || orders.dead && has_hooks;
-            let orders = wait_for(&mut self.orders, due).await;
-            if orders.starts != starts && !orders.exit {
+            let (starts, has_hooks) = (self.handled_starts, !self.hooks.is_empty());
+            let needs_action =
+                |desired: &DesiredState| desired.exit || desired.starts != starts || desired.dead && has_hooks;
+            let desired = wait_for(&mut self.desired, needs_action).await;
+            if desired.starts != starts && !desired.exit {
                 // The future is boxed so that a running task does not hold the memory of its start.
-                running = Box::pin(self.start(orders)).await.map(|process| (process, TaskOrigin::Start));
+                running = Box::pin(self.start(desired)).await.map(|process| (process, TaskOrigin::Start));
                 continue;
             }
             for (mut hook, task) in std::mem::take(&mut self.hooks).into_iter().rev() {
                 hook.stop(&task).await;
             }
-            if orders.exit {
+            if desired.exit {
                 return;
             }
         }
@@ -138,7 +139,7 @@ impl TaskRunner {
 
     fn build_hooks(&mut self) {
         let assigned = self.shared.assigned();
-        let Some(task) = task_of(&assigned, &self.name).filter(|_| self.hooks.is_empty()) else { return };
+        let Some(task) = find_task(&assigned, &self.name).filter(|_| self.hooks.is_empty()) else { return };
         let Some(job) = assigned.job.as_deref() else { return };
         for hook in hooks::task::build(&self.context, job, task) {
             let handle = AllocHandle::new(&self.context, &self.shared, hook.name()).task(&self.name);
@@ -147,44 +148,44 @@ impl TaskRunner {
     }
 
     /// Starts the task, and reports the outcome.
-    async fn start(&mut self, orders: Orders) -> Option<Handle> {
-        (self.starts, self.updates) = (orders.starts, orders.updates);
-        let attempt = Attempt { restarts: orders.restarts, resumed_from: None };
+    async fn start(&mut self, desired: DesiredState) -> Option<Handle> {
+        (self.handled_starts, self.handled_updates) = (desired.starts, desired.updates);
+        let attempt = Attempt { restarts: desired.restarts, resumed_from: None };
         let started = match self.prestart(TaskOrigin::Start).await {
             Ok(start) => {
-                driver::start(&self.context, &self.shared, &self.name, start, attempt).await.map_err(NotStarted::Failed)
+                driver::start(&self.context, &self.shared, &self.name, start, attempt).await.map_err(StartError::Failed)
             }
             Err(reason) => Err(reason),
         };
         let name = self.name.clone();
         if let Ok((process, _)) = &started {
             // The `poststart` hooks may run commands in the task before the allocation's runner has read the message.
-            self.shared.lock().running.insert(name.clone(), Running { handle: process.clone(), usage: None });
+            self.shared.lock().running.insert(name.clone(), RunningTask { handle: process.clone(), usage: None });
         }
         let (message, process) = match started {
-            Ok((process, notes)) => (Message::Started(name, process.clone(), notes), Some(process)),
-            Err(NotStarted::Failed(failure)) => (Message::Failed(name, failure), None),
-            Err(NotStarted::Cancelled) => (Message::Cancelled(name), None),
+            Ok((process, notes)) => (RunnerMessage::TaskStarted(name, process.clone(), notes), Some(process)),
+            Err(StartError::Failed(failure)) => (RunnerMessage::StartFailed(name, failure), None),
+            Err(StartError::Cancelled) => (RunnerMessage::StartCancelled(name), None),
         };
         drop(self.shared.runner.send(message).await);
         process
     }
 
-    async fn prestart(&mut self, origin: TaskOrigin) -> Result<TaskStart, NotStarted> {
+    async fn prestart(&mut self, origin: TaskOrigin) -> Result<TaskStart, StartError> {
         self.build_hooks();
         let mut start = TaskStart::new(origin);
         for (hook, task) in &mut self.hooks {
             let is_cancellable = hook.is_cancellable();
             let outcome = tokio::select! {
                 biased;
-                _ = wait_for(&mut self.orders, |orders| orders.killing || orders.exit), if is_cancellable => {
-                    return Err(NotStarted::Cancelled);
+                _ = wait_for(&mut self.desired, |desired| desired.killing || desired.exit), if is_cancellable => {
+                    return Err(StartError::Cancelled);
                 }
                 outcome = hook.prestart(task, &mut start) => outcome,
             };
             match (outcome, origin) {
                 (Ok(()), _) => {}
-                (Err(failure), TaskOrigin::Start) => return Err(NotStarted::Failed(failure)),
+                (Err(failure), TaskOrigin::Start) => return Err(StartError::Failed(failure)),
                 (Err(failure), TaskOrigin::Adopted) => {
                     task.emit(TaskEventKind::HookFailed, format!("{}: {}", hook.name(), failure.message)).await;
                 }
@@ -197,38 +198,38 @@ impl TaskRunner {
     async fn supervise(&mut self, process: &Handle, origin: TaskOrigin) {
         self.build_hooks();
         let (context, shared, name) = (Arc::clone(&self.context), Arc::clone(&self.shared), self.name.clone());
-        let emit = |notice| drop(shared.runner.try_send(Message::DriverEvent(name.clone(), notice)));
+        let emit = |event| drop(shared.runner.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
         let mut exit = tokio::select! {
             exit = driver::wait_exit(&context, &shared, &name, process, &emit) => exit,
-            () = self.follow_orders(process, origin) => return,
+            () = self.follow_desired_state(process, origin) => return,
         };
         for (hook, task) in self.hooks.iter_mut().rev() {
             hook.exited(task).await;
         }
         driver::explain_exit(&context, &shared.directory, &mut exit).await;
         driver::destroy_task(&context, &shared.assigned(), &name).await;
-        drop(shared.runner.send(Message::Exited(name, exit)).await);
+        drop(shared.runner.send(RunnerMessage::TaskExited(name, exit)).await);
     }
 
     /// Runs the hooks of a running process, and stops it on request. Returns only when the runner is to exit.
-    async fn follow_orders(&mut self, process: &Handle, origin: TaskOrigin) {
-        let is_wanted = match origin {
-            TaskOrigin::Start => !self.orders.borrow().killing,
+    async fn follow_desired_state(&mut self, process: &Handle, origin: TaskOrigin) {
+        let run_poststart = match origin {
+            TaskOrigin::Start => !self.desired.borrow().killing,
             TaskOrigin::Adopted => Box::pin(self.prestart(origin)).await.is_ok(),
         };
-        if is_wanted {
+        if run_poststart {
             for (hook, task) in &mut self.hooks {
                 hook.poststart(task).await;
             }
         }
         loop {
-            let updates = self.updates;
-            let due = |orders: &Orders| orders.killing || orders.exit || orders.updates != updates;
-            let orders = wait_for(&mut self.orders, due).await;
-            if orders.killing || orders.exit {
+            let updates = self.handled_updates;
+            let needs_action = |desired: &DesiredState| desired.killing || desired.exit || desired.updates != updates;
+            let desired = wait_for(&mut self.desired, needs_action).await;
+            if desired.killing || desired.exit {
                 break;
             }
-            self.updates = orders.updates;
+            self.handled_updates = desired.updates;
             for (hook, task) in &mut self.hooks {
                 hook.update(task).await;
             }
@@ -236,22 +237,25 @@ impl TaskRunner {
         for (hook, task) in self.hooks.iter_mut().rev() {
             hook.pre_kill(task).await;
         }
-        let orders = wait_for(&mut self.orders, |orders| orders.stop.is_some() || orders.exit).await;
-        if let Some((signal, timeout)) = orders.stop {
+        let desired = wait_for(&mut self.desired, |desired| desired.stop.is_some() || desired.exit).await;
+        if let Some((signal, timeout)) = desired.stop {
             let (runner, name) = (&self.shared.runner, &self.name);
-            let emit = |notice| drop(runner.try_send(Message::DriverEvent(name.clone(), notice)));
+            let emit = |event| drop(runner.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
             Box::pin(process::stop(process, signal, timeout, emit)).await;
         }
-        wait_for(&mut self.orders, |orders| orders.exit).await;
+        wait_for(&mut self.desired, |desired| desired.exit).await;
     }
 }
 
 /// Waits until the desired state meets a condition. The sender is dropped only when the agent exits, which must leave
 /// the task as it is.
-async fn wait_for(orders: &mut watch::Receiver<Orders>, condition: impl FnMut(&Orders) -> bool) -> Orders {
-    let met = orders.wait_for(condition).await.map(|orders| *orders).ok();
-    match met {
-        Some(orders) => orders,
+async fn wait_for(
+    desired: &mut watch::Receiver<DesiredState>,
+    condition: impl FnMut(&DesiredState) -> bool,
+) -> DesiredState {
+    let matched = desired.wait_for(condition).await.map(|desired| *desired).ok();
+    match matched {
+        Some(desired) => desired,
         None => std::future::pending().await,
     }
 }

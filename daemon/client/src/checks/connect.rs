@@ -73,7 +73,7 @@ fn client_config(tls: &Tls, protocol: &[u8]) -> Result<ClientConfig, rustls::Err
     let provider = Arc::new(ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let builder = if tls.skip_verify {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(SkipVerification(provider)))
     } else {
         builder.with_root_certificates(Arc::clone(&ROOTS))
     };
@@ -86,9 +86,9 @@ fn client_config(tls: &Tls, protocol: &[u8]) -> Result<ClientConfig, rustls::Err
 /// Implements `tls_skip_verify`. Signatures are not verified either: with an unverified key they prove nothing, and verifying them
 /// would reject the X.509 version 1 certificates that many services generate for themselves.
 #[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
+struct SkipVerification(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for SkipVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -124,7 +124,7 @@ impl ServerCertVerifier for AnyCertificate {
 }
 
 /// Awaits an exchange while its connection is driven. Nothing is spawned, so dropping the future closes the connection.
-pub async fn drive<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
+pub async fn drive_connection<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
     tokio::pin!(exchange);
     tokio::select! {
         outcome = &mut exchange => outcome,

@@ -32,12 +32,12 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&Tls>, service: &str) -> Res
     let request = Request::post(format!("{scheme}://{endpoint}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .body(Full::new(frame(&HealthCheckRequest { service: service.to_owned() })))?;
+        .body(Full::new(encode_frame(&HealthCheckRequest { service: service.to_owned() })))?;
     let stream = connect::stream(endpoint, tls, b"h2").await?;
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
     let failure = |reason: String| CheckResult::new(CheckState::Critical, &format!("nomad: {reason}"));
-    connect::drive(connection, async {
+    connect::drive_connection(connection, async {
         let (head, mut body) = sender.send_request(request).await?.into_parts();
         // A call that fails at once has its status in the headers.
         let (mut data, mut trailers) = (Vec::new(), head.headers);
@@ -50,11 +50,11 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&Tls>, service: &str) -> Res
                 return Ok(failure("the response is too long for a HealthCheckResponse".to_owned()));
             }
         }
-        let text = |name: &str| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        match text("grpc-status") {
+        let trailer = |name: &str| trailers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        match trailer("grpc-status") {
             "0" => {}
             "" => return Ok(failure(format!("the response is not gRPC: HTTP {}", head.status))),
-            code => return Ok(failure(format!("gRPC status {code}: {}", text("grpc-message")))),
+            code => return Ok(failure(format!("gRPC status {code}: {}", trailer("grpc-message")))),
         }
         Ok(match data.get(PREFIX_LENGTH..).and_then(|message| HealthCheckResponse::decode(message).ok()) {
             Some(HealthCheckResponse { status: SERVING }) => CheckResult::new(CheckState::Passing, "nomad: grpc ok"),
@@ -65,7 +65,7 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&Tls>, service: &str) -> Res
     .await
 }
 
-fn frame(message: &impl Message) -> Bytes {
+fn encode_frame(message: &impl Message) -> Bytes {
     let (mut frame, message) = (vec![0], message.encode_to_vec());
     frame.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
     frame.extend(message);

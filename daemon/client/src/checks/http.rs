@@ -15,14 +15,14 @@ const MAX_REDIRECTS: usize = 10;
 const MAX_BUFFER: usize = 64 << 10;
 
 /// Sends the request, and evaluates the final response by the provider's rules.
-pub async fn probe(first: &HttpProbe, provider: Provider) -> Result<CheckResult, ProbeError> {
+pub async fn probe(initial: &HttpProbe, provider: Provider) -> Result<CheckResult, ProbeError> {
     let mut redirected = None;
     for _ in 0..=MAX_REDIRECTS {
-        let probe = redirected.as_ref().unwrap_or(first);
+        let probe = redirected.as_ref().unwrap_or(initial);
         let response = exchange(probe).await?;
         let status = response.status();
         match response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
-            Some(location) => redirected = Some(redirect(probe, status, location)?),
+            Some(location) => redirected = Some(follow_redirect(probe, status, location)?),
             None => return Ok(evaluate_response(status, response.body(), provider)),
         }
     }
@@ -45,26 +45,26 @@ fn evaluate_response(status: StatusCode, body: &[u8], provider: Provider) -> Che
 }
 
 async fn exchange(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
-    let request = request(probe)?;
+    let request = build_request(probe)?;
     let stream = connect::stream(&probe.endpoint, probe.https.then_some(&probe.tls), b"http/1.1").await?;
     let options = Options { max_buffer: Some(MAX_BUFFER), ..Options::default() };
     let (head, body) = nomadd_http1::send(stream, request, options).await?.into_parts();
-    Ok(Response::from_parts(head, body_start(body).await))
+    Ok(Response::from_parts(head, read_body_prefix(body).await))
 }
 
 /// Reads the start of the body. The status decides the check, so a read error only truncates the output.
-async fn body_start(mut body: ResponseBody) -> Vec<u8> {
-    let mut start = Vec::new();
-    while start.len() < MAX_OUTPUT
+async fn read_body_prefix(mut body: ResponseBody) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    while prefix.len() < MAX_OUTPUT
         && let Some(Ok(frame)) = body.frame().await
     {
         let data = frame.into_data().unwrap_or_default();
-        start.extend_from_slice(&data[..data.len().min(MAX_OUTPUT - start.len())]);
+        prefix.extend_from_slice(&data[..data.len().min(MAX_OUTPUT - prefix.len())]);
     }
-    start
+    prefix
 }
 
-fn request(probe: &HttpProbe) -> Result<Request<Full<Bytes>>, ProbeError> {
+fn build_request(probe: &HttpProbe) -> Result<Request<Full<Bytes>>, ProbeError> {
     let slash = if probe.path.starts_with('/') { "" } else { "/" };
     let path = format!("{slash}{}", probe.path.replace(' ', "%20"));
     let mut request = Request::builder().method(probe.method.to_ascii_uppercase().as_str()).uri(path);
@@ -74,7 +74,7 @@ fn request(probe: &HttpProbe) -> Result<Request<Full<Bytes>>, ProbeError> {
     let host = probe.endpoint.to_string();
     for (name, value) in [("host", host.as_str()), ("user-agent", "nomadd"), ("accept", "*/*"), ("connection", "close")]
     {
-        if !probe.headers.iter().any(|(own, _)| own.eq_ignore_ascii_case(name)) {
+        if !probe.headers.iter().any(|(configured, _)| configured.eq_ignore_ascii_case(name)) {
             request = request.header(name, value);
         }
     }
@@ -82,7 +82,7 @@ fn request(probe: &HttpProbe) -> Result<Request<Full<Bytes>>, ProbeError> {
 }
 
 /// The request that follows a redirect. Another host gets none of the check's headers, which may hold credentials.
-fn redirect(probe: &HttpProbe, status: StatusCode, location: &HeaderValue) -> Result<HttpProbe, ProbeError> {
+fn follow_redirect(probe: &HttpProbe, status: StatusCode, location: &HeaderValue) -> Result<HttpProbe, ProbeError> {
     let invalid = || ProbeError::Redirect("its Location is not an http or https URL");
     let location = location.to_str().map_err(|_| invalid())?.split('#').next().unwrap_or_default();
     let mut next = probe.clone();
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::checks::spec::Tls;
 
-    fn get(port: u16, path: &str) -> HttpProbe {
+    fn get_probe(port: u16, path: &str) -> HttpProbe {
         HttpProbe {
             endpoint: Endpoint { host: "127.0.0.1".into(), port },
             https: false,
@@ -192,36 +192,36 @@ mod tests {
             ("/429", Critical, Warning),
             ("/503", Critical, Critical),
         ] {
-            assert_eq!(probe(&get(port, path), Provider::Nomad).await.unwrap().state, nomad, "{path}");
-            assert_eq!(probe(&get(port, path), Provider::Consul).await.unwrap().state, consul, "{path}");
+            assert_eq!(probe(&get_probe(port, path), Provider::Nomad).await.unwrap().state, nomad, "{path}");
+            assert_eq!(probe(&get_probe(port, path), Provider::Consul).await.unwrap().state, consul, "{path}");
         }
     }
 
     #[tokio::test]
-    async fn an_endless_body_and_a_redirect_loop_end_the_probe() {
+    async fn endless_body_is_truncated_and_redirect_loop_fails() {
         let port = serve(None).await;
-        let flooded = probe(&get(port, "/flood"), Provider::Nomad).await.unwrap();
+        let flooded = probe(&get_probe(port, "/flood"), Provider::Nomad).await.unwrap();
         assert_eq!((flooded.status_code, flooded.output.len()), (500, MAX_OUTPUT));
-        assert!(matches!(probe(&get(port, "/loop"), Provider::Nomad).await, Err(ProbeError::Redirect(_))));
+        assert!(matches!(probe(&get_probe(port, "/loop"), Provider::Nomad).await, Err(ProbeError::Redirect(_))));
     }
 
     #[tokio::test]
     async fn a_self_signed_certificate_is_accepted_only_with_tls_skip_verify() {
-        let own = rcgen::generate_simple_self_signed(["web.test".to_owned()]).unwrap();
-        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+        let certified = rcgen::generate_simple_self_signed(["web.test".to_owned()]).unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
         let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let config = builder.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
-        let mut check = HttpProbe { https: true, ..get(serve(Some(Arc::new(config).into())).await, "/200") };
+        let config = builder.with_single_cert(vec![certified.cert.der().clone()], key).unwrap();
+        let mut check = HttpProbe { https: true, ..get_probe(serve(Some(Arc::new(config).into())).await, "/200") };
         assert!(matches!(probe(&check, Provider::Consul).await, Err(ProbeError::Tls(..))));
         check.tls.skip_verify = true;
         assert_eq!(probe(&check, Provider::Consul).await.unwrap().state, CheckState::Passing);
     }
 
     #[test]
-    fn a_redirect_to_another_host_carries_no_headers() {
+    fn redirect_to_another_host_drops_headers() {
         let location = HeaderValue::from_static("https://[::1]/health?full=1");
-        let next = redirect(&get(80, "/"), StatusCode::FOUND, &location).unwrap();
+        let next = follow_redirect(&get_probe(80, "/"), StatusCode::FOUND, &location).unwrap();
         assert_eq!((next.endpoint.to_string().as_str(), next.https), ("[::1]:443", true));
         assert_eq!((next.path.as_str(), next.headers.len()), ("/health?full=1", 0));
     }

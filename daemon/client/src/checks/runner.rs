@@ -13,18 +13,18 @@ use crate::checks::spec::{CheckResult, CheckSpec, Probe};
 use crate::checks::tracker::{RestartWatch, Streak};
 use crate::checks::{grpc, http};
 use crate::hooks::handle::{AllocHandle, RestartKind, TaskHandle};
-use crate::services::spec::Owner;
+use crate::services::spec::ServiceOwner;
 
 /// The longest wait for the first run, so that a long interval does not hold up a deployment.
 const MAX_FIRST_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs a check until the future is dropped.
-pub async fn run(alloc: AllocHandle, owner: Owner, spec: Arc<CheckSpec>) {
-    let (registered, mut streak) = (Instant::now(), Streak::default());
-    let mut watch = spec.restart.map(|rule| RestartWatch::new(rule, spec.interval));
+pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) {
+    let (registered_at, mut streak) = (Instant::now(), Streak::default());
+    let mut restart_watch = spec.restart.map(|rule| RestartWatch::new(rule, spec.interval));
     // The jitter keeps the checks of a restored node from all running at the same moment.
-    let half = (spec.interval / 2).min(MAX_FIRST_DELAY);
-    sleep(half / 2 + alloc.runtime().seeds.jitter(half / 2)).await;
+    let max_delay = (spec.interval / 2).min(MAX_FIRST_DELAY);
+    sleep(max_delay / 2 + alloc.runtime().seeds.jitter(max_delay / 2)).await;
     loop {
         // The futures are boxed so that a check holds no buffers between its runs.
         let result = Box::pin(probe(&alloc, &spec)).await;
@@ -36,7 +36,9 @@ pub async fn run(alloc: AllocHandle, owner: Owner, spec: Arc<CheckSpec>) {
         if changed {
             alloc.services_changed();
         }
-        if may_restart && watch.as_mut().is_some_and(|watch| watch.observe(state, registered.elapsed())) {
+        if may_restart
+            && restart_watch.as_mut().is_some_and(|restart_watch| restart_watch.observe(state, registered_at.elapsed()))
+        {
             let reason = format!("healthcheck: check {:?} unhealthy", spec.name);
             match &owner {
                 Some(task) => alloc.task(task).restart(reason, RestartKind::Failure).await,
@@ -55,16 +57,16 @@ async fn probe(alloc: &AllocHandle, spec: &CheckSpec) -> CheckResult {
             }
             Probe::Http(request) => http::probe(request, spec.provider).boxed().await,
             Probe::Grpc { endpoint, tls, service } => grpc::probe(endpoint, tls.as_ref(), service).boxed().await,
-            Probe::Script { task, argv } => Ok(script(&alloc.task(task), argv, spec.timeout).await),
+            Probe::Script { task, argv } => Ok(run_script(&alloc.task(task), argv, spec.timeout).await),
         }
     };
     let result = timeout(spec.timeout, probe).await.unwrap_or(Err(ProbeError::Timeout(spec.timeout)));
-    result.unwrap_or_else(|error| failure(&error))
+    result.unwrap_or_else(|error| critical_result(&error))
 }
 
-async fn script(task: &TaskHandle, argv: &[String], timeout: Duration) -> CheckResult {
+async fn run_script(task: &TaskHandle, argv: &[String], timeout: Duration) -> CheckResult {
     let environment = task.environment();
-    let argv = argv.iter().map(|word| environment.interpolate(word)).collect();
+    let argv = argv.iter().map(|argument| environment.interpolate(argument)).collect();
     match task.exec(argv, timeout).boxed().await {
         Ok(script) => {
             let state = match script.exit_code {
@@ -74,10 +76,10 @@ async fn script(task: &TaskHandle, argv: &[String], timeout: Duration) -> CheckR
             };
             CheckResult::new(state, &script.output)
         }
-        Err(error) => failure(&error),
+        Err(error) => critical_result(&error),
     }
 }
 
-fn failure(error: &dyn std::error::Error) -> CheckResult {
+fn critical_result(error: &dyn std::error::Error) -> CheckResult {
     CheckResult::new(CheckState::Critical, &format!("nomad: {}", error_chain(error)))
 }

@@ -32,16 +32,16 @@ impl Streak {
 #[derive(Debug)]
 pub struct RestartWatch {
     rule: RestartRule,
-    tolerated: Duration,
-    grace_ends: Duration,
+    unhealthy_limit: Duration,
+    grace_until: Duration,
     unhealthy_since: Option<Duration>,
 }
 
 impl RestartWatch {
     /// For a check that runs every `interval`.
     pub fn new(rule: RestartRule, interval: Duration) -> Self {
-        let tolerated = interval.saturating_mul(rule.limit.saturating_sub(1));
-        Self { rule, tolerated, grace_ends: rule.grace, unhealthy_since: None }
+        let unhealthy_limit = interval.saturating_mul(rule.limit.saturating_sub(1));
+        Self { rule, unhealthy_limit, grace_until: rule.grace, unhealthy_since: None }
     }
 
     /// Whether to restart now, given the state after a result. A restart starts a new grace period.
@@ -51,15 +51,15 @@ impl RestartWatch {
             Some(CheckState::Warning) => self.rule.ignore_warnings,
             Some(CheckState::Critical) | None => false,
         };
-        if is_healthy || now < self.grace_ends {
+        if is_healthy || now < self.grace_until {
             self.unhealthy_since = None;
             return false;
         }
-        let is_due = now.saturating_sub(*self.unhealthy_since.get_or_insert(now)) >= self.tolerated;
-        if is_due {
-            (self.unhealthy_since, self.grace_ends) = (None, now.saturating_add(self.rule.grace));
+        let should_restart = now.saturating_sub(*self.unhealthy_since.get_or_insert(now)) >= self.unhealthy_limit;
+        if should_restart {
+            (self.unhealthy_since, self.grace_until) = (None, now.saturating_add(self.rule.grace));
         }
-        is_due
+        should_restart
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_changes_only_after_enough_equal_results() {
+    fn state_changes_only_at_the_threshold() {
         let (mut streak, thresholds) = (Streak::default(), Thresholds { passing: 2, warning: 2, critical: 3 });
         let results = [Passing, Passing, Critical, Passing, Critical, Critical, Critical];
         let states = results.map(|result| streak.observe(result, thresholds));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_needs_an_unbroken_failure_after_the_grace_period() {
+    fn restart_requires_consecutive_failures_after_the_grace_period() {
         let rule = RestartRule { limit: 3, grace: Duration::from_secs(15), ignore_warnings: true };
         let mut watch = RestartWatch::new(rule, Duration::from_secs(10));
         let states = [Critical, Critical, Critical, Warning, Critical, Critical, Critical, Critical];

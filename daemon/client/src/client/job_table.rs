@@ -27,9 +27,9 @@ type VersionKey = (Text, Text, u64, u64);
 
 /// The job versions of one message.
 #[derive(Default)]
-struct JobTable(BTreeMap<VersionKey, Version>);
+struct JobTable(BTreeMap<VersionKey, JobVersion>);
 
-struct Version {
+struct JobVersion {
     /// The job without task groups.
     header: Arc<Job>,
     groups: BTreeMap<Text, Arc<Job>>,
@@ -39,7 +39,8 @@ impl JobTable {
     fn insert(&mut self, mut job: Job) {
         let groups = std::mem::take(&mut job.task_groups);
         let key = (job.namespace.clone(), job.id.clone(), job.create_index, job.version);
-        let version = self.0.entry(key).or_insert_with(|| Version { header: Arc::new(job), groups: BTreeMap::new() });
+        let version =
+            self.0.entry(key).or_insert_with(|| JobVersion { header: Arc::new(job), groups: BTreeMap::new() });
         for group in groups {
             let name = group.name.clone();
             version.groups.insert(name, Arc::new(Job { task_groups: vec![group], ..Job::clone(&version.header) }));
@@ -60,10 +61,10 @@ mod tests {
 
     use super::*;
 
-    fn attached(groups: usize, wanted: &[(&str, u64)]) -> Vec<AssignedAllocation> {
+    fn assignments_with_jobs(groups: usize, group_versions: &[(&str, u64)]) -> Vec<AssignedAllocation> {
         let group = |number| TaskGroup { name: format!("g{number}").into(), ..TaskGroup::default() };
         let job = Job { version: 3, task_groups: (0..groups).map(group).collect(), ..Job::default() };
-        let assigned = wanted.iter().map(|&(group, job_version)| AssignedAllocation {
+        let assigned = group_versions.iter().map(|&(group, job_version)| AssignedAllocation {
             allocation: Allocation {
                 namespace: job.namespace.clone(),
                 task_group: group.into(),
@@ -78,18 +79,18 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_an_assignment_does_not_depend_on_the_number_of_groups() {
-        let size = |groups| nomadd_rpc::encode(&attached(groups, &[("g7", 3)])[0]).unwrap().len();
+    fn assignment_size_is_independent_of_group_count() {
+        let size = |groups| nomadd_rpc::encode(&assignments_with_jobs(groups, &[("g7", 3)])[0]).unwrap().len();
         assert_eq!(size(50), size(500));
     }
 
     #[test]
-    fn allocations_get_their_own_group_and_share_it() {
-        let all = attached(3, &[("g1", 3), ("g1", 3), ("unknown", 3), ("g1", 4)]);
-        let job = |index: usize| all[index].job.as_ref().unwrap();
+    fn allocations_of_a_group_share_one_single_group_job() {
+        let assignments = assignments_with_jobs(3, &[("g1", 3), ("g1", 3), ("unknown", 3), ("g1", 4)]);
+        let job = |index: usize| assignments[index].job.as_ref().unwrap();
         assert_eq!(job(0).task_groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>(), ["g1"]);
         assert!(Arc::ptr_eq(job(0), job(1)));
         assert!(job(2).task_groups.is_empty());
-        assert!(all[3].job.is_none(), "that version is not in the message");
+        assert!(assignments[3].job.is_none(), "that version is not in the message");
     }
 }

@@ -15,10 +15,10 @@ use nomadd_runtime::Backoff;
 use nomadd_text::error_chain;
 
 use crate::context::Context;
-use crate::fingerprint::{read, set};
+use crate::fingerprint::{read_trimmed, set_attribute};
 
 /// The link-local address of the metadata service in all these clouds.
-const SERVICE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)), 80);
+const METADATA_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)), 80);
 /// The first retry delay.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The last retry delay. By then a booting host has its network.
@@ -37,16 +37,16 @@ enum Cloud {
 
 impl Cloud {
     /// Detects the cloud. `read_dmi` reads a file of `/sys/class/dmi/id`, and returns "" if it is missing.
-    fn find(firmware: impl Fn(&str) -> String) -> Option<Self> {
-        let vendor = firmware("sys_vendor");
+    fn detect(read_dmi: impl Fn(&str) -> String) -> Option<Self> {
+        let vendor = read_dmi("sys_vendor");
         // Older AWS instances report Xen as their vendor.
-        if vendor == "Amazon EC2" || firmware("bios_version").ends_with(".amazon") {
+        if vendor == "Amazon EC2" || read_dmi("bios_version").ends_with(".amazon") {
             Some(Self::Aws)
-        } else if firmware("chassis_asset_tag") == AZURE_CHASSIS {
+        } else if read_dmi("chassis_asset_tag") == AZURE_CHASSIS {
             Some(Self::Azure)
         } else if vendor == "DigitalOcean" {
             Some(Self::DigitalOcean)
-        } else if matches!(firmware("product_name").as_str(), "Google Compute Engine" | "Google") {
+        } else if matches!(read_dmi("product_name").as_str(), "Google Compute Engine" | "Google") {
             Some(Self::Gce)
         } else {
             None
@@ -64,24 +64,24 @@ impl Cloud {
     }
 
     /// Whether `client.options` (`fingerprint.allowlist`, `fingerprint.denylist`) allow this fingerprinter.
-    fn is_wanted(self, options: &BTreeMap<String, String>) -> bool {
-        let lists = |names: [&str; 2]| {
+    fn is_enabled(self, options: &BTreeMap<String, String>) -> bool {
+        let is_listed = |names: [&str; 2]| {
             let list = names.iter().find_map(|name| options.get(*name)).filter(|list| !list.is_empty())?;
             Some(list.split(',').any(|name| name.trim() == self.fingerprinter()))
         };
-        let allowed = lists(["fingerprint.allowlist", "fingerprint.whitelist"]).unwrap_or(true);
-        allowed && !lists(["fingerprint.denylist", "fingerprint.blacklist"]).unwrap_or(false)
+        let allowed = is_listed(["fingerprint.allowlist", "fingerprint.whitelist"]).unwrap_or(true);
+        allowed && !is_listed(["fingerprint.denylist", "fingerprint.blacklist"]).unwrap_or(false)
     }
 }
 
 /// Queries the cloud's metadata service, if there is one, and registers the node again with the attributes.
-pub async fn follow(context: Arc<Context>) {
-    let found = Cloud::find(|file| read(&format!("/sys/class/dmi/id/{file}")));
-    let Some(cloud) = found.filter(|cloud| cloud.is_wanted(&context.config.options)) else { return };
+pub async fn fingerprint(context: Arc<Context>) {
+    let found = Cloud::detect(|file| read_trimmed(&format!("/sys/class/dmi/id/{file}")));
+    let Some(cloud) = found.filter(|cloud| cloud.is_enabled(&context.config.options)) else { return };
     // Gives up once the delay has passed the maximum.
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
     let metadata = loop {
-        let error = match service::query(cloud, SERVICE).await {
+        let error = match service::query(cloud, METADATA_ADDRESS).await {
             Ok(metadata) => break metadata,
             Err(error) => error_chain(&error),
         };
@@ -93,8 +93,8 @@ pub async fn follow(context: Arc<Context>) {
         tracing::debug!(fingerprinter, error, "cannot read the cloud metadata; retrying");
         backoff.sleep().await;
     };
-    let found = attributes::of(cloud, &metadata);
-    context.change_node(|node| found.iter().for_each(|(name, value)| set(node, name, value)));
+    let found = attributes::from_metadata(cloud, &metadata);
+    context.change_node(|node| found.iter().for_each(|(name, value)| set_attribute(node, name, value)));
     context.metadata.request_registration();
 }
 
@@ -116,8 +116,8 @@ mod tests {
             ("sys_vendor", "QEMU", None),
             ("", "", None),
         ] {
-            let firmware = |asked: &str| if asked == file { text.to_owned() } else { String::new() };
-            assert_eq!(Cloud::find(firmware), expected, "{file} {text}");
+            let firmware = |name: &str| if name == file { text.to_owned() } else { String::new() };
+            assert_eq!(Cloud::detect(firmware), expected, "{file} {text}");
         }
     }
 
@@ -133,7 +133,7 @@ mod tests {
             ("fingerprint.allowlist", "", true),
         ] {
             let options = BTreeMap::from([(option.to_owned(), list.to_owned())]);
-            assert_eq!(Cloud::Aws.is_wanted(&options), expected, "{option} = {list}");
+            assert_eq!(Cloud::Aws.is_enabled(&options), expected, "{option} = {list}");
         }
     }
 }

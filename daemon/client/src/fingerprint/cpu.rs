@@ -8,19 +8,19 @@ use nomadd_model::Node;
 use serde_json::{Map, Value, json};
 
 use crate::config::ClientConfig;
-use crate::fingerprint::{FingerprintError, read, set, smbios};
+use crate::fingerprint::{FingerprintError, read_trimmed, set_attribute, smbios};
 
 /// The MHz of a core whose frequency cannot be detected.
 const FALLBACK_MHZ: u64 = 1000;
 
 /// Adds cores, speed, totals and topology.
 pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), FingerprintError> {
-    let info = read("/proc/cpuinfo");
-    let online = parse_list(&read("/sys/devices/system/cpu/online")).unwrap_or_default();
-    let count = info.lines().filter(|line| line.starts_with("processor")).count().max(1);
+    let cpuinfo = read_trimmed("/proc/cpuinfo");
+    let online = parse_core_list(&read_trimmed("/sys/devices/system/cpu/online")).unwrap_or_default();
+    let cpuinfo_count = cpuinfo.lines().filter(|line| line.starts_with("processor")).count().max(1);
     let cores: BTreeSet<u16> =
-        if online.is_empty() { (0..u16::try_from(count).unwrap_or(u16::MAX)).collect() } else { online };
-    let speed = speed(&info).unwrap_or_else(|| {
+        if online.is_empty() { (0..u16::try_from(cpuinfo_count).unwrap_or(u16::MAX)).collect() } else { online };
+    let speed = detect_mhz(&cpuinfo).unwrap_or_else(|| {
         if config.cpu_total_compute.is_none() {
             tracing::warn!(
                 "cannot detect the CPU frequency, so each core counts as {FALLBACK_MHZ} MHz: set \
@@ -30,36 +30,38 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
         FALLBACK_MHZ
     });
     let reservable = match &config.reservable_cores {
-        Some(text) => list("client.reservable_cores", text, &cores)?,
+        Some(text) => parse_configured_cores("client.reservable_cores", text, &cores)?,
         None => cores.clone(),
     };
-    let reserved = list("client.reserved.cores", &config.reserved.cores, &cores)?;
-    let given = cgroup_cores(Path::new("/sys/fs/cgroup"), &config.cgroup_parent).unwrap_or_else(|| cores.clone());
-    let usable: Vec<u16> = reservable.difference(&reserved).copied().filter(|core| given.contains(core)).collect();
-    let number = cores.len() as u64;
-    let total = config.cpu_total_compute.unwrap_or(number * speed);
-    let per_core = total.checked_div(number).unwrap_or(0);
-    let withheld = if reserved.is_empty() { config.reserved.cpu } else { reserved.len() as u64 * per_core };
+    let reserved = parse_configured_cores("client.reserved.cores", &config.reserved.cores, &cores)?;
+    let cgroup_allowed =
+        cgroup_cores(Path::new("/sys/fs/cgroup"), &config.cgroup_parent).unwrap_or_else(|| cores.clone());
+    let usable: Vec<u16> =
+        reservable.difference(&reserved).copied().filter(|core| cgroup_allowed.contains(core)).collect();
+    let core_count = cores.len() as u64;
+    let total = config.cpu_total_compute.unwrap_or(core_count * speed);
+    let per_core = total.checked_div(core_count).unwrap_or(0);
+    let reserved_mhz = if reserved.is_empty() { config.reserved.cpu } else { reserved.len() as u64 * per_core };
 
-    set(node, "cpu.arch", architecture(std::env::consts::ARCH));
-    set(node, "cpu.modelname", field(&info, "model name").unwrap_or_default());
-    set(node, "cpu.numcores", number);
-    set(node, "cpu.frequency", speed);
-    set(node, "cpu.reservablecores", usable.len());
-    set(node, "cpu.totalcompute", total);
-    set(node, "cpu.usablecompute", total.saturating_sub(withheld));
+    set_attribute(node, "cpu.arch", go_architecture(std::env::consts::ARCH));
+    set_attribute(node, "cpu.modelname", cpuinfo_field(&cpuinfo, "model name").unwrap_or_default());
+    set_attribute(node, "cpu.numcores", core_count);
+    set_attribute(node, "cpu.frequency", speed);
+    set_attribute(node, "cpu.reservablecores", usable.len());
+    set_attribute(node, "cpu.totalcompute", total);
+    set_attribute(node, "cpu.usablecompute", total.saturating_sub(reserved_mhz));
     let nodes = numa_nodes();
-    set(node, "numa.node.count", nodes.len().max(1));
+    set_attribute(node, "numa.node.count", nodes.len().max(1));
     for (id, cores) in &nodes {
-        set(node, &format!("numa.node{id}.cores"), cores);
+        set_attribute(node, &format!("numa.node{id}.cores"), cores);
     }
     let resources = &mut node.node_resources.cpu;
     resources.cpu_shares = i64::try_from(total).unwrap_or(i64::MAX);
-    resources.total_cpu_cores = number;
+    resources.total_cpu_cores = core_count;
     resources.reservable_cpu_cores = usable;
-    node.reserved_resources.cpu.cpu_shares = withheld;
+    node.reserved_resources.cpu.cpu_shares = reserved_mhz;
     node.reserved_resources.cpu.reserved_cpu_cores = reserved.iter().copied().collect();
-    node.node_resources.processors = Some(topology(&cores, &reserved, speed, config.cpu_total_compute, withheld));
+    node.node_resources.processors = Some(topology(&cores, &reserved, speed, config.cpu_total_compute, reserved_mhz));
     Ok(())
 }
 
@@ -69,7 +71,7 @@ fn topology(
     disabled: &BTreeSet<u16>,
     speed: u64,
     total: Option<u64>,
-    withheld: u64,
+    reserved_mhz: u64,
 ) -> Map<String, Value> {
     let core = |id: &u16| {
         json!({
@@ -82,7 +84,7 @@ fn topology(
         "Distances": null,
         "Nodes": [0],
         "OverrideTotalCompute": total.unwrap_or(0),
-        "OverrideWitholdCompute": withheld,
+        "OverrideWitholdCompute": reserved_mhz,
     });
     Map::from_iter([("Topology".to_owned(), topology)])
 }
@@ -90,44 +92,46 @@ fn topology(
 /// The cores that the tasks' cgroup may use, which can be a subset of the host's, as in a container. A task that
 /// reserved another core would fail to start or run on all of them.
 fn cgroup_cores(cgroups: &Path, parent: &str) -> Option<BTreeSet<u16>> {
-    let below = Path::new(parent.trim_matches('/'));
-    let version_2 = [below, Path::new("")].map(|path| cgroups.join(path).join("cpuset.cpus.effective"));
-    let version_1 = [below, Path::new("")].map(|path| cgroups.join("cpuset").join(path).join("cpuset.effective_cpus"));
+    let parent_path = Path::new(parent.trim_matches('/'));
+    let version_2 = [parent_path, Path::new("")].map(|path| cgroups.join(path).join("cpuset.cpus.effective"));
+    let version_1 =
+        [parent_path, Path::new("")].map(|path| cgroups.join("cpuset").join(path).join("cpuset.effective_cpus"));
     let lists = version_2.into_iter().chain(version_1).filter_map(|file| fs::read_to_string(file).ok());
-    lists.filter_map(|list| parse_list(&list)).find(|cores| !cores.is_empty())
+    lists.filter_map(|list| parse_core_list(&list)).find(|cores| !cores.is_empty())
 }
 
 /// The frequency of a core in MHz: from cpufreq, else from its clock rate, the model name or the firmware.
-fn speed(info: &str) -> Option<u64> {
-    let driver = ["base_frequency", "cpuinfo_max_freq"].into_iter().find_map(|file| {
-        let kilohertz: u64 = read(&format!("/sys/devices/system/cpu/cpu0/cpufreq/{file}")).parse().ok()?;
+fn detect_mhz(cpuinfo: &str) -> Option<u64> {
+    let cpufreq = ["base_frequency", "cpuinfo_max_freq"].into_iter().find_map(|file| {
+        let kilohertz: u64 = read_trimmed(&format!("/sys/devices/system/cpu/cpu0/cpufreq/{file}")).parse().ok()?;
         (kilohertz > 0).then_some(kilohertz / 1000)
     });
     let firmware = || smbios::processor_speed(&fs::read("/sys/firmware/dmi/tables/DMI").ok()?);
-    driver.or_else(|| speed_of(info)).or_else(firmware)
+    cpufreq.or_else(|| mhz_from_cpuinfo(cpuinfo)).or_else(firmware)
 }
 
 /// `cpu MHz` is not used: it can be the current frequency, and a node that shrinks at an agent restart is
 /// overcommitted. On x86, `bogomips` is twice the clock rate.
-fn speed_of(info: &str) -> Option<u64> {
-    let bogomips =
-        field(info, "bogomips").and_then(|text| text.parse::<f64>().ok()).filter(|bogomips| *bogomips >= 2.0);
+fn mhz_from_cpuinfo(cpuinfo: &str) -> Option<u64> {
+    let bogomips = cpuinfo_field(cpuinfo, "bogomips")
+        .and_then(|text| text.parse::<f64>().ok())
+        .filter(|bogomips| *bogomips >= 2.0);
     let from_model_name = || {
-        let (_, ghz) = field(info, "model name")?.rsplit_once('@')?;
+        let (_, ghz) = cpuinfo_field(cpuinfo, "model name")?.rsplit_once('@')?;
         ghz.trim().strip_suffix("GHz")?.trim().parse::<f64>().ok().map(|ghz| ghz * 1000.0)
     };
     bogomips.map(|bogomips| bogomips / 2.0).or_else(from_model_name).map(|mhz| mhz.round() as u64)
 }
 
-fn field<'a>(info: &'a str, key: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| {
+fn cpuinfo_field<'a>(cpuinfo: &'a str, key: &str) -> Option<&'a str> {
+    cpuinfo.lines().find_map(|line| {
         let (name, value) = line.split_once(':')?;
         (name.trim() == key).then(|| value.trim())
     })
 }
 
 /// Maps to Go's architecture names, which job constraints use.
-fn architecture(rust: &str) -> &str {
+fn go_architecture(rust: &str) -> &str {
     match rust {
         "x86_64" => "amd64",
         "x86" => "386",
@@ -142,18 +146,22 @@ fn numa_nodes() -> Vec<(u32, String)> {
     let names = entries.into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let ids = names.filter_map(|name| name.strip_prefix("node")?.parse().ok());
     let mut nodes: Vec<(u32, String)> =
-        ids.map(|id| (id, read(&format!("/sys/devices/system/node/node{id}/cpulist")))).collect();
+        ids.map(|id| (id, read_trimmed(&format!("/sys/devices/system/node/node{id}/cpulist")))).collect();
     nodes.sort();
     nodes
 }
 
-fn list(key: &'static str, text: &str, known: &BTreeSet<u16>) -> Result<BTreeSet<u16>, FingerprintError> {
-    let cores = parse_list(text).filter(|cores| cores.is_subset(known));
+fn parse_configured_cores(
+    key: &'static str,
+    text: &str,
+    host_cores: &BTreeSet<u16>,
+) -> Result<BTreeSet<u16>, FingerprintError> {
+    let cores = parse_core_list(text).filter(|cores| cores.is_subset(host_cores));
     cores.ok_or_else(|| FingerprintError::Cores { key, value: text.to_owned() })
 }
 
 /// A list such as `0-2,7`; "" is empty.
-pub fn parse_list(text: &str) -> Option<BTreeSet<u16>> {
+pub fn parse_core_list(text: &str) -> Option<BTreeSet<u16>> {
     let mut cores = BTreeSet::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -171,23 +179,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_core_of_a_virtual_machine_has_a_speed() {
-        let info = "processor\t: 0\nmodel name\t: AMD EPYC\ncpu MHz\t\t: 2596.000\nbogomips\t: 5192.00\n";
-        assert_eq!((speed_of(info), field(info, "model name")), (Some(2596), Some("AMD EPYC")));
-        assert_eq!(speed_of("model name\t: Intel(R) Xeon(R) CPU @ 2.20GHz\ncpu MHz : 0.000\n"), Some(2200));
-        assert_eq!(speed_of("BogoMIPS : 38.40\nHardware : BCM2835"), None);
+    fn detects_frequency_without_cpufreq() {
+        let cpuinfo = "processor\t: 0\nmodel name\t: AMD EPYC\ncpu MHz\t\t: 2596.000\nbogomips\t: 5192.00\n";
+        assert_eq!((mhz_from_cpuinfo(cpuinfo), cpuinfo_field(cpuinfo, "model name")), (Some(2596), Some("AMD EPYC")));
+        assert_eq!(mhz_from_cpuinfo("model name\t: Intel(R) Xeon(R) CPU @ 2.20GHz\ncpu MHz : 0.000\n"), Some(2200));
+        assert_eq!(mhz_from_cpuinfo("BogoMIPS : 38.40\nHardware : BCM2835"), None);
     }
 
     #[test]
-    fn a_core_has_the_same_speed_at_each_start() {
+    fn detected_frequency_is_stable_across_restarts() {
         // One host when idle, when busy, and after a boot that calibrated its clock slightly differently.
-        for (now, clock) in [("1200.000", "4999.99"), ("3400.012", "4999.99"), ("2500.002", "5000.01")] {
-            assert_eq!(speed_of(&format!("cpu MHz\t\t: {now}\nbogomips\t: {clock}\n")), Some(2500), "{now} {clock}");
+        for (current_mhz, bogomips) in [("1200.000", "4999.99"), ("3400.012", "4999.99"), ("2500.002", "5000.01")] {
+            assert_eq!(
+                mhz_from_cpuinfo(&format!("cpu MHz\t\t: {current_mhz}\nbogomips\t: {bogomips}\n")),
+                Some(2500),
+                "{current_mhz} {bogomips}"
+            );
         }
     }
 
     #[test]
-    fn tasks_reserve_only_cores_that_their_cgroup_has() {
+    fn reservable_cores_are_limited_by_the_cgroup() {
         let subdirectory = crate::testing::TempDir::new("cores");
         let cgroups = subdirectory.path();
         let cgroup_allowed = || cgroup_cores(cgroups, "/nomad.slice");
@@ -207,11 +219,11 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_cores_are_read() {
-        assert_eq!(parse_list("0-2,7"), Some([0, 1, 2, 7].into()));
-        assert_eq!(parse_list(""), Some([].into()));
+    fn parses_core_lists() {
+        assert_eq!(parse_core_list("0-2,7"), Some([0, 1, 2, 7].into()));
+        assert_eq!(parse_core_list(""), Some([].into()));
         for bad in ["a", "3-1", "1-"] {
-            assert_eq!(parse_list(bad), None, "{bad}");
+            assert_eq!(parse_core_list(bad), None, "{bad}");
         }
     }
 }

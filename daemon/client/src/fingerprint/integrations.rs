@@ -11,7 +11,7 @@ use nomadd_discovery::upstream::Consul;
 use nomadd_runtime::Backoff;
 
 use crate::context::Context;
-use crate::fingerprint::set;
+use crate::fingerprint::set_attribute;
 use crate::vault::{Vault, VaultError};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -19,22 +19,24 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15);
 
 type Attributes = Vec<(String, String)>;
 
-pub async fn follow(context: Arc<Context>) {
-    let vaults = context.vaults.iter().map(|vault| probe(&context, "Vault", || of_vault(vault)));
-    let consul = context.consul.iter().map(|consul| probe(&context, "Consul", || of_consul(consul)));
+pub async fn fingerprint(context: Arc<Context>) {
+    let vaults = context.vaults.iter().map(|vault| probe(&context, "Vault", || vault_attributes(vault)));
+    let consul = context.consul.iter().map(|consul| probe(&context, "Consul", || consul_attributes(consul)));
     join(join_all(vaults), join_all(consul)).await;
 }
 
 async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
     context: &Context,
     system: &str,
-    ask: impl Fn() -> F,
+    query: impl Fn() -> F,
 ) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&context.runtime.seeds, 0.25);
     loop {
-        match ask().await {
-            Ok(found) => {
-                return context.node.update(|node| found.iter().for_each(|(name, value)| set(node, name, value)));
+        match query().await {
+            Ok(attributes) => {
+                return context.node.change_and_reregister(|node| {
+                    attributes.iter().for_each(|(name, value)| set_attribute(node, name, value))
+                });
             }
             Err(error) if backoff.is_at_min() => tracing::warn!(%error, "{system} does not respond; retrying"),
             Err(_) => {}
@@ -43,8 +45,8 @@ async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
     }
 }
 
-async fn of_vault(vault: &Vault) -> Result<Attributes, VaultError> {
-    let (status, name) = (vault.status().await?, &vault.config.name);
+async fn vault_attributes(vault: &Vault) -> Result<Attributes, VaultError> {
+    let (status, name) = (vault.seal_status().await?, &vault.config.name);
     let prefix = if name == "default" { "vault".to_owned() } else { format!("vault.{name}") };
     let mut attributes = vec![(format!("{prefix}.accessible"), "true".to_owned())];
     status["version"].as_str().ok_or(VaultError::Malformed)?;
@@ -54,8 +56,8 @@ async fn of_vault(vault: &Vault) -> Result<Attributes, VaultError> {
     Ok(attributes)
 }
 
-async fn of_consul(consul: &Consul) -> Result<Attributes, nomadd_discovery::upstream::ConsulError> {
-    let agent = consul.agent().await?;
+async fn consul_attributes(consul: &Consul) -> Result<Attributes, nomadd_discovery::upstream::ConsulError> {
+    let agent = consul.agent_info().await?;
     let attributes = [
         ("consul.datacenter", agent.datacenter),
         ("consul.revision", agent.revision),

@@ -9,17 +9,17 @@ use std::time::Duration;
 use nomadd_model::{HostNetworkInfo, NetworkResource, Node, NodeNetworkAddress, NodeNetworkResource};
 use tokio::sync::watch;
 
-use crate::config::{ClientConfig, Family, HostNetwork, Loopback};
+use crate::config::{AddressFamily, ClientConfig, HostNetwork, Loopback};
 use crate::context::Context;
-use crate::fingerprint::{FingerprintError, read, set};
+use crate::fingerprint::{FingerprintError, read_trimmed, set_attribute};
 use crate::uplink::Uplink;
 
 /// The alias of the addresses that a port gets when the job names no host network.
 const DEFAULT_ALIAS: &str = "default";
 /// The mode of the host's own networks.
-const HOST: &str = "host";
+const HOST_MODE: &str = "host";
 /// The speed in Mbit/s of an interface that reports none.
-const FALLBACK_SPEED: i64 = 1000;
+const FALLBACK_SPEED_MBITS: i64 = 1000;
 /// How often the host's addresses are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -29,21 +29,21 @@ pub struct Interface {
     /// Its name.
     pub name: String,
     /// Its hardware address, or "".
-    pub mac: String,
+    pub mac_address: String,
     /// Its addresses, those of the preferred family first.
-    pub addresses: Vec<IpAddr>,
+    pub set_addresses: Vec<IpAddr>,
 }
 
 impl Uplink {
     /// Finds the uplink among the host's interfaces; `None` without a default route.
     fn find<'a>(&self, interfaces: &'a [Interface]) -> Option<&'a Interface> {
-        self.by_route(interfaces, default_route().as_deref())
+        self.find_by_route(interfaces, default_route_device().as_deref())
     }
-    fn by_route<'a>(&self, interfaces: &'a [Interface], route: Option<&str>) -> Option<&'a Interface> {
+    fn find_by_route<'a>(&self, interfaces: &'a [Interface], route: Option<&str>) -> Option<&'a Interface> {
         let mut remembered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = uplink(interfaces, route, remembered.as_deref())?;
+        let found = select_uplink(interfaces, route, remembered.as_deref())?;
         // Do not remember a VPN interface, which has no MAC address and may have had the route when the agent started.
-        if !found.mac.is_empty() {
+        if !found.mac_address.is_empty() {
             remembered.get_or_insert_with(|| found.name.clone());
         }
         Some(found)
@@ -52,14 +52,16 @@ impl Uplink {
 
 /// Adds devices, addresses and the node's own address.
 pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
-    bridges(node, config);
-    let interfaces = interfaces(config);
-    if let Err(error) = addresses(node, config, &interfaces, uplink(&interfaces, default_route().as_deref(), None)) {
+    add_network_modes(node, config);
+    let interfaces = list_interfaces(config);
+    if let Err(error) =
+        set_addresses(node, config, &interfaces, select_uplink(&interfaces, default_route_device().as_deref(), None))
+    {
         // A VPN's device may come up after the agent.
         tracing::warn!("{error}; until it has an address, jobs with ports in the default network are not placed here");
         update_secondary_interfaces(node, config, &interfaces);
     }
-    host_networks(node, config);
+    add_host_networks(node, config);
     node.node_resources.min_dynamic_port = i64::from(config.min_dynamic_port);
     node.node_resources.max_dynamic_port = i64::from(config.max_dynamic_port);
     node.reserved_resources.networks.reserved_host_ports.clone_from(&config.reserved.ports);
@@ -67,14 +69,14 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
 
 /// Polls the host's addresses, because DHCP may be slower than the agent after a boot, and may change the address
 /// later. New allocations get the current ones.
-pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
+pub async fn watch_addresses(context: Arc<Context>, registrations: watch::Sender<u64>) {
     loop {
-        let renewing = Arc::clone(&context);
-        if let Ok(true) = context.pool.run(move || refresh_addresses(&renewing)).await {
+        let pool_context = Arc::clone(&context);
+        if let Ok(true) = context.pool.run(move || refresh_addresses(&pool_context)).await {
             tracing::info!("the host's addresses have changed");
             // Close the streams first. With another network card, the servers would mistake them for those of a cloned
             // node.
-            registered.send_replace(0);
+            registrations.send_replace(0);
             context.metadata.request_registration();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -83,66 +85,66 @@ pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
 
 /// Updates the node's addresses, and returns whether they changed.
 fn refresh_addresses(context: &Context) -> bool {
-    let interfaces = interfaces(&context.config);
-    let routed = context.uplink.find(&interfaces);
+    let interfaces = list_interfaces(&context.config);
+    let route_interface = context.uplink.find(&interfaces);
     let update_addresses = |node: &mut Node| {
-        let is_chosen =
-            routed.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
-        if !is_chosen || addresses(node, &context.config, &interfaces, routed).is_err() {
+        let has_default_interface =
+            route_interface.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
+        if !has_default_interface || set_addresses(node, &context.config, &interfaces, route_interface).is_err() {
             update_secondary_interfaces(node, &context.config, &interfaces);
         }
     };
-    let known = context.node();
-    let mut found = Node::clone(&known);
-    update_addresses(&mut found);
-    let is_new = found != *known;
-    if is_new {
+    let current = context.node();
+    let mut updated = Node::clone(&current);
+    update_addresses(&mut updated);
+    let changed = updated != *current;
+    if changed {
         // Apply it again under the lock, so that concurrent changes to the node are kept.
         context.change_node(update_addresses);
     }
-    is_new
+    changed
 }
 
 /// The node with the host's current addresses, and a list of all of them, including those without ports. `None` without
 /// a default route: DHCP may not have finished, and existing addresses, such as a bridge's, may be unreachable.
-pub fn fingerprint_again(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
-    let interfaces = interfaces(&context.config);
-    let routed = context.uplink.find(&interfaces)?;
-    let mut found = Node::clone(&context.node());
-    addresses(&mut found, &context.config, &interfaces, Some(routed)).ok()?;
-    Some((found, interfaces.into_iter().flat_map(|interface| interface.addresses).collect()))
+pub fn current_addresses(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
+    let interfaces = list_interfaces(&context.config);
+    let route_interface = context.uplink.find(&interfaces)?;
+    let mut node = Node::clone(&context.node());
+    set_addresses(&mut node, &context.config, &interfaces, Some(route_interface)).ok()?;
+    Some((node, interfaces.into_iter().flat_map(|interface| interface.set_addresses).collect()))
 }
 
 /// Replaces the node's interfaces and addresses. `route_interface` is the interface of the default route.
-fn addresses(
+fn set_addresses(
     node: &mut Node,
     config: &ClientConfig,
     interfaces: &[Interface],
-    routed: Option<&Interface>,
+    route_interface: Option<&Interface>,
 ) -> Result<(), FingerprintError> {
-    let chosen = choose(interfaces, config, routed)?;
-    node.node_resources.networks.retain(|network| network.mode != HOST);
-    node.node_resources.node_networks.retain(|network| network.mode != HOST);
+    let chosen = choose_default_interface(interfaces, config, route_interface)?;
+    node.node_resources.networks.retain(|network| network.mode != HOST_MODE);
+    node.node_resources.node_networks.retain(|network| network.mode != HOST_MODE);
     // The preferred family is first.
-    if let Some(address) = chosen.and_then(|interface| interface.addresses.first()) {
-        set(node, "unique.network.ip-address", address);
+    if let Some(address) = chosen.and_then(|interface| interface.set_addresses.first()) {
+        set_attribute(node, "unique.network.ip-address", address);
     }
-    let default = chosen.map(|interface| interface.name.as_str()).unwrap_or_default();
+    let default_name = chosen.map(|interface| interface.name.as_str()).unwrap_or_default();
     if let Some(interface) = chosen {
-        let speed = speed(&interface.name, config);
-        for address in &interface.addresses {
+        let speed = link_speed(&interface.name, config);
+        for address in &interface.set_addresses {
             node.node_resources.networks.push(NetworkResource {
                 cidr: format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 }),
                 device: interface.name.clone(),
                 ip: address.to_string(),
                 mbits: speed,
-                mode: HOST.to_owned(),
+                mode: HOST_MODE.to_owned(),
                 ..NetworkResource::default()
             });
         }
     }
-    let offers = interfaces.iter().filter_map(|interface| offer(interface, default, config));
-    node.node_resources.node_networks.extend(offers);
+    let node_networks = interfaces.iter().filter_map(|interface| node_network(interface, default_name, config));
+    node.node_resources.node_networks.extend(node_networks);
     Ok(())
 }
 
@@ -150,37 +152,37 @@ fn addresses(
 /// host network, such as a VPN's.
 fn update_secondary_interfaces(node: &mut Node, config: &ClientConfig, interfaces: &[Interface]) {
     let resources = &mut node.node_resources;
-    let default = resources.networks.iter().find(|network| network.mode == HOST);
-    let default = default.map(|network| network.device.clone()).unwrap_or_default();
+    let default_name = resources.networks.iter().find(|network| network.mode == HOST_MODE);
+    let default_name = default_name.map(|network| network.device.clone()).unwrap_or_default();
     let networks = &mut resources.node_networks;
-    networks.retain(|network| network.mode != HOST || network.device == default);
-    let others = interfaces.iter().filter(|interface| interface.name != default);
-    networks.extend(others.filter_map(|interface| offer(interface, "", config)));
+    networks.retain(|network| network.mode != HOST_MODE || network.device == default_name);
+    let others = interfaces.iter().filter(|interface| interface.name != default_name);
+    networks.extend(others.filter_map(|interface| node_network(interface, "", config)));
     // Use the order of `set_addresses`, because another order would count as a change.
-    networks.sort_by(|one, other| one.device.cmp(&other.device));
+    networks.sort_by(|left, right| left.device.cmp(&right.device));
 }
 
 /// The addresses of an interface that ports can use; `None` if it has none.
-fn offer(interface: &Interface, default: &str, config: &ClientConfig) -> Option<NodeNetworkResource> {
-    let addresses = aliased(interface, default, &config.host_networks);
+fn node_network(interface: &Interface, default_name: &str, config: &ClientConfig) -> Option<NodeNetworkResource> {
+    let addresses = aliased_addresses(interface, default_name, &config.host_networks);
     (!addresses.is_empty()).then(|| NodeNetworkResource {
         addresses,
         device: interface.name.clone(),
-        mac_address: interface.mac.clone(),
-        mode: HOST.to_owned(),
-        speed: speed(&interface.name, config),
+        mac_address: interface.mac_address.clone(),
+        mode: HOST_MODE.to_owned(),
+        speed: link_speed(&interface.name, config),
     })
 }
 
 /// Adds the network modes besides `host`: the bridge, and the configured CNI networks.
-fn bridges(node: &mut Node, config: &ClientConfig) {
+fn add_network_modes(node: &mut Node, config: &ClientConfig) {
     let network = &config.network;
     let mut modes = Vec::new();
-    if rustix::process::geteuid().is_root() && nomadd_network::fingerprint::has_bridges() {
-        set(node, "nomad.bridge.hairpin_mode", network.bridge.hairpin == nomadd_network::Hairpin::On);
+    if rustix::process::geteuid().is_root() && nomadd_network::fingerprint::supports_bridges() {
+        set_attribute(node, "nomad.bridge.hairpin_mode", network.bridge.hairpin == nomadd_network::Hairpin::Enabled);
         modes.push("bridge".to_owned());
     }
-    match nomadd_network::configuration::all(&network.configurations) {
+    match nomadd_network::configuration::load_all(&network.config_dir) {
         Ok((found, problems)) => {
             modes.extend(found.into_iter().map(|configuration| format!("cni/{}", configuration.name)));
             for problem in problems {
@@ -199,11 +201,11 @@ fn bridges(node: &mut Node, config: &ClientConfig) {
 
 /// Adds the configured host networks. The host may have no address in one, because a VPN starts later or hosts share a
 /// configuration. Until it has one, jobs that request that network wait or run elsewhere.
-fn host_networks(node: &mut Node, config: &ClientConfig) {
+fn add_host_networks(node: &mut Node, config: &ClientConfig) {
     for (name, network) in &config.host_networks {
         let HostNetwork { cidr, interface, reserved_ports } = network;
-        let mut known = node.node_resources.node_networks.iter().flat_map(|network| &network.addresses);
-        if !known.any(|address| address.alias == *name) {
+        let mut node_addresses = node.node_resources.node_networks.iter().flat_map(|network| &network.addresses);
+        if !node_addresses.any(|address| address.alias == *name) {
             tracing::warn!(host_network = %name, ?interface, ?cidr, "this host has no address in a host_network");
         }
         let (cidr, interface, reserved_ports) = (cidr.clone(), interface.clone(), reserved_ports.clone());
@@ -213,42 +215,51 @@ fn host_networks(node: &mut Node, config: &ClientConfig) {
 }
 
 /// The interface whose addresses tasks get: the configured one, loopback, or that of the default route.
-fn choose<'a>(
+fn choose_default_interface<'a>(
     interfaces: &'a [Interface],
     config: &ClientConfig,
-    routed: Option<&'a Interface>,
+    route_interface: Option<&'a Interface>,
 ) -> Result<Option<&'a Interface>, FingerprintError> {
-    let named = |name: &str| interfaces.iter().find(|interface| interface.name == name);
+    let by_name = |name: &str| interfaces.iter().find(|interface| interface.name == name);
     if let Some(name) = config.network_interface.as_deref().filter(|name| !name.is_empty()) {
-        let known = || interfaces.iter().map(|interface| interface.name.clone()).collect();
-        let missing = || FingerprintError::NoInterface { name: name.to_owned(), known: known() };
-        return named(name).map(Some).ok_or_else(missing);
+        let available = || interfaces.iter().map(|interface| interface.name.clone()).collect();
+        let missing = || FingerprintError::NoInterface { name: name.to_owned(), available: available() };
+        return by_name(name).map(Some).ok_or_else(missing);
     }
     if config.loopback == Loopback::Use {
-        return Ok(named("lo"));
+        return Ok(by_name("lo"));
     }
     let first = || interfaces.iter().find(|interface| interface.name != "lo");
-    Ok(routed.or_else(first).or_else(|| named("lo")))
+    Ok(route_interface.or_else(first).or_else(|| by_name("lo")))
 }
 
 /// The remembered uplink if it has an address, else the interface of the default route.
-fn uplink<'a>(interfaces: &'a [Interface], route: Option<&str>, remembered: Option<&str>) -> Option<&'a Interface> {
-    let named = |name: &str| interfaces.iter().find(|interface| interface.name == name);
+fn select_uplink<'a>(
+    interfaces: &'a [Interface],
+    route: Option<&str>,
+    remembered: Option<&str>,
+) -> Option<&'a Interface> {
+    let by_name = |name: &str| interfaces.iter().find(|interface| interface.name == name);
     let route = route?;
-    remembered.and_then(named).or_else(|| named(route))
+    remembered.and_then(by_name).or_else(|| by_name(route))
 }
 
 /// The current interface of the default route.
-fn default_route() -> Option<String> {
-    default_device(&read("/proc/net/route")).or_else(|| default_device6(&read("/proc/net/ipv6_route")))
+fn default_route_device() -> Option<String> {
+    parse_ipv4_default_route(&read_trimmed("/proc/net/route"))
+        .or_else(|| parse_ipv6_default_route(&read_trimmed("/proc/net/ipv6_route")))
 }
 
 /// The addresses of a device, once per host network alias that matches; addresses without an alias are omitted.
-fn aliased(interface: &Interface, default: &str, networks: &BTreeMap<String, HostNetwork>) -> Vec<NodeNetworkAddress> {
-    let mut offered = Vec::new();
-    for address in &interface.addresses {
-        let mut offer = |alias: &str, reserved_ports: &str| {
-            offered.push(NodeNetworkAddress {
+fn aliased_addresses(
+    interface: &Interface,
+    default_name: &str,
+    networks: &BTreeMap<String, HostNetwork>,
+) -> Vec<NodeNetworkAddress> {
+    let mut entries = Vec::new();
+    for address in &interface.set_addresses {
+        let mut add_alias = |alias: &str, reserved_ports: &str| {
+            entries.push(NodeNetworkAddress {
                 address: address.to_string(),
                 alias: alias.to_owned(),
                 family: if address.is_ipv4() { "ipv4" } else { "ipv6" }.to_owned(),
@@ -256,22 +267,22 @@ fn aliased(interface: &Interface, default: &str, networks: &BTreeMap<String, Hos
                 reserved_ports: reserved_ports.to_owned(),
             });
         };
-        if interface.name == default {
-            offer(DEFAULT_ALIAS, "");
+        if interface.name == default_name {
+            add_alias(DEFAULT_ALIAS, "");
         }
         for (name, HostNetwork { cidr, interface: device, reserved_ports }) in networks {
-            let in_range = cidr.is_empty() || cidr.split(',').any(|range| contains(range.trim(), *address));
+            let in_range = cidr.is_empty() || cidr.split(',').any(|range| cidr_contains(range.trim(), *address));
             let on_device = device.is_empty() || *device == interface.name;
             if in_range && on_device && !(cidr.is_empty() && device.is_empty()) {
-                offer(name, reserved_ports);
+                add_alias(name, reserved_ports);
             }
         }
     }
-    offered
+    entries
 }
 
 /// Whether an address is in a range such as `10.0.0.0/8`.
-fn contains(cidr: &str, address: IpAddr) -> bool {
+fn cidr_contains(cidr: &str, address: IpAddr) -> bool {
     let (network, length) = cidr.split_once('/').unwrap_or((cidr, "128"));
     let (Ok(network), Ok(length)) = (network.parse::<IpAddr>(), length.parse::<u32>()) else { return false };
     match (network, address) {
@@ -287,19 +298,19 @@ fn contains(cidr: &str, address: IpAddr) -> bool {
     }
 }
 
-fn speed(device: &str, config: &ClientConfig) -> i64 {
+fn link_speed(device: &str, config: &ClientConfig) -> i64 {
     if config.network_speed > 0 {
         return config.network_speed;
     }
-    let known = read(&format!("/sys/class/net/{device}/speed")).parse::<i64>();
-    known.ok().filter(|speed| *speed > 0).unwrap_or(FALLBACK_SPEED)
+    let reported = read_trimmed(&format!("/sys/class/net/{device}/speed")).parse::<i64>();
+    reported.ok().filter(|speed| *speed > 0).unwrap_or(FALLBACK_SPEED_MBITS)
 }
 
 /// The device of the IPv4 default route with the lowest metric, from /proc/net/route.
-fn default_device(routes: &str) -> Option<String> {
+fn parse_ipv4_default_route(routes: &str) -> Option<String> {
     let routes = routes.lines().skip(1).filter_map(|line| {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        let [device, destination, _, _, _, _, metric, mask, ..] = words[..] else { return None };
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let [device, destination, _, _, _, _, metric, mask, ..] = fields[..] else { return None };
         let metric = metric.parse::<u64>().ok()?;
         (destination == "00000000" && mask == "00000000").then(|| (metric, device.to_owned()))
     });
@@ -307,19 +318,19 @@ fn default_device(routes: &str) -> Option<String> {
 }
 
 /// The device of the IPv6 default route, from /proc/net/ipv6_route.
-fn default_device6(routes: &str) -> Option<String> {
+fn parse_ipv6_default_route(routes: &str) -> Option<String> {
     routes.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        let (destination, length, device) = (words.first()?, words.get(1)?, words.last()?);
-        let default = destination.bytes().all(|byte| byte == b'0') && *length == "00" && *device != "lo";
-        default.then(|| (*device).to_owned())
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let (destination, length, device) = (fields.first()?, fields.get(1)?, fields.last()?);
+        let is_default = destination.bytes().all(|byte| byte == b'0') && *length == "00" && *device != "lo";
+        is_default.then(|| (*device).to_owned())
     })
 }
 
 /// The interfaces that are up and have addresses that other hosts can use.
-fn interfaces(config: &ClientConfig) -> Vec<Interface> {
+fn list_interfaces(config: &ClientConfig) -> Vec<Interface> {
     use nix::net::if_::InterfaceFlags;
-    let mut found: BTreeMap<String, Interface> = BTreeMap::new();
+    let mut by_name: BTreeMap<String, Interface> = BTreeMap::new();
     let Ok(entries) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
     for entry in entries.filter(|entry| entry.flags.contains(InterfaceFlags::IFF_UP)) {
         let Some(address) = entry.address else { continue };
@@ -330,16 +341,19 @@ fn interfaces(config: &ClientConfig) -> Vec<Interface> {
         };
         if is_usable(address) {
             let name = entry.interface_name;
-            let interface =
-                found.entry(name.clone()).or_insert_with(|| Interface { mac: mac(&name), name, addresses: Vec::new() });
-            interface.addresses.push(address);
+            let interface = by_name.entry(name.clone()).or_insert_with(|| Interface {
+                mac_address: mac_address(&name),
+                name,
+                set_addresses: Vec::new(),
+            });
+            interface.set_addresses.push(address);
         }
     }
-    let mut interfaces: Vec<Interface> = found.into_values().collect();
-    let preferred = |address: &IpAddr| address.is_ipv6() == (config.preferred_family == Some(Family::V6));
+    let mut interfaces: Vec<Interface> = by_name.into_values().collect();
+    let preferred = |address: &IpAddr| address.is_ipv6() == (config.preferred_family == Some(AddressFamily::V6));
     for interface in &mut interfaces {
-        sort_addresses(&mut interface.addresses);
-        interface.addresses.sort_by_key(|address| !preferred(address));
+        sort_addresses(&mut interface.set_addresses);
+        interface.set_addresses.sort_by_key(|address| !preferred(address));
     }
     interfaces
 }
@@ -361,7 +375,7 @@ fn is_usable(address: IpAddr) -> bool {
     }
 }
 
-fn mac(device: &str) -> String {
+fn mac_address(device: &str) -> String {
     let mac = fs::read_to_string(format!("/sys/class/net/{device}/address")).unwrap_or_default();
     let mac = mac.trim();
     if mac == "00:00:00:00:00:00" { String::new() } else { mac.to_owned() }
@@ -372,20 +386,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_route_names_the_device() {
+    fn parses_the_default_route_device() {
         let routes = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
             eth1\t00000000\t0100000A\t0003\t0\t0\t200\t00000000\t0\t0\t0\n\
             eth0\t00000000\t0100000A\t0003\t0\t0\t100\t00000000\t0\t0\t0\n\
             eth0\t0000000A\t00000000\t0001\t0\t0\t0\t000000FF\t0\t0\t0\n";
-        assert_eq!(default_device(routes).as_deref(), Some("eth0"));
-        assert_eq!(default_device("Iface\n"), None);
+        assert_eq!(parse_ipv4_default_route(routes).as_deref(), Some("eth0"));
+        assert_eq!(parse_ipv4_default_route("Iface\n"), None);
         let zero = "0".repeat(32);
         let routes = format!("{zero} 00 {zero} 00 fe80 00000400 0 0 00000003 eth2\n");
-        assert_eq!(default_device6(&routes).as_deref(), Some("eth2"));
+        assert_eq!(parse_ipv6_default_route(&routes).as_deref(), Some("eth2"));
     }
 
     #[test]
-    fn the_hosts_own_address_comes_before_those_that_were_added_to_it() {
+    fn primary_ipv4_address_sorts_before_secondary_ones() {
         let mut addresses = ["10.0.0.9", "10.0.0.4", "fd00::2", "fd00::1"].map(|text| text.parse::<IpAddr>().unwrap());
         sort_addresses(&mut addresses);
         assert_eq!(addresses.map(|address| address.to_string()), ["10.0.0.9", "10.0.0.4", "fd00::1", "fd00::2"]);
@@ -397,21 +411,21 @@ mod tests {
         let mut node = Node::default();
         fingerprint(&mut node, &config);
         let first = node.clone();
-        set(&mut node, "unique.network.ip-address", "10.0.0.9");
-        for network in node.node_resources.networks.iter_mut().filter(|network| network.mode == HOST) {
+        set_attribute(&mut node, "unique.network.ip-address", "10.0.0.9");
+        for network in node.node_resources.networks.iter_mut().filter(|network| network.mode == HOST_MODE) {
             network.ip = "10.0.0.9".to_owned();
         }
-        addresses(&mut node, &config, &interfaces(&config), None).unwrap();
+        set_addresses(&mut node, &config, &list_interfaces(&config), None).unwrap();
         assert_eq!(node, first);
     }
 
     fn device(name: &str, address: &str) -> Interface {
-        let mac = if name.starts_with("wg") { String::new() } else { "52:54:00:00:00:01".to_owned() };
-        Interface { name: name.to_owned(), mac, addresses: vec![address.parse().unwrap()] }
+        let mac_address = if name.starts_with("wg") { String::new() } else { "52:54:00:00:00:01".to_owned() };
+        Interface { name: name.to_owned(), mac_address, set_addresses: vec![address.parse().unwrap()] }
     }
 
     #[test]
-    fn a_vpn_that_takes_the_default_route_leaves_the_ports_where_they_are() {
+    fn uplink_is_kept_when_a_vpn_takes_the_default_route() {
         let both = [device("eth0", "10.0.0.1"), device("wg0", "10.8.0.1")];
         for (available, route, remembered, expected) in [
             (&both[..], Some("eth0"), None, Some("eth0")),
@@ -419,7 +433,7 @@ mod tests {
             (&both[1..], Some("wg0"), Some("eth0"), Some("wg0")),
             (&both[..], None, Some("eth0"), None),
         ] {
-            let found = uplink(available, route, remembered).map(|found| found.name.as_str());
+            let found = select_uplink(available, route, remembered).map(|found| found.name.as_str());
             assert_eq!(found, expected, "{} devices, {route:?}, {remembered:?}", available.len());
         }
     }
@@ -428,45 +442,45 @@ mod tests {
     fn ports_return_to_the_primary_link_when_it_recovers() {
         let (both, uplink) = ([device("eth0", "10.0.0.1"), device("wwan0", "10.9.0.1")], Uplink::default());
         for (available, route) in [(&both[..], "eth0"), (&both[1..], "wwan0"), (&both[..], "eth0")] {
-            let found = uplink.by_route(available, Some(route)).map(|found| found.name.as_str());
+            let found = uplink.find_by_route(available, Some(route)).map(|found| found.name.as_str());
             assert_eq!(found, Some(route), "{} devices", available.len());
         }
     }
 
     #[test]
-    fn a_vpn_that_had_the_route_when_the_agent_started_does_not_keep_it() {
+    fn vpn_with_the_default_route_at_startup_is_not_remembered() {
         let (both, uplink) = ([device("eth0", "10.0.0.1"), device("wg0", "10.8.0.1")], Uplink::default());
         for route in ["wg0", "eth0", "eth0"] {
-            let found = uplink.by_route(&both, Some(route)).map(|found| found.name.as_str());
+            let found = uplink.find_by_route(&both, Some(route)).map(|found| found.name.as_str());
             assert_eq!(found, Some(route));
         }
     }
 
     #[test]
-    fn a_vpn_is_noticed_where_no_default_route_is_and_nothing_else_changes() {
+    fn without_a_default_route_only_secondary_interfaces_are_updated() {
         let mut config = ClientConfig::new(std::env::temp_dir());
         let vpn = HostNetwork { interface: "tun0".to_owned(), ..HostNetwork::default() };
         config.host_networks.insert("vpn".to_owned(), vpn);
         let before = [device("wlan0", "10.0.0.1")];
         let mut node = Node::default();
-        addresses(&mut node, &config, &before, None).unwrap();
-        let known = node.clone();
-        let now = [device("docker0", "172.17.0.1"), device("tun0", "10.8.0.1"), device("wlan0", "10.0.0.9")];
-        update_secondary_interfaces(&mut node, &config, &now);
+        set_addresses(&mut node, &config, &before, None).unwrap();
+        let original = node.clone();
+        let after = [device("docker0", "172.17.0.1"), device("tun0", "10.8.0.1"), device("wlan0", "10.0.0.9")];
+        update_secondary_interfaces(&mut node, &config, &after);
         let networks = node.node_resources.node_networks.iter();
-        let offers = networks.flat_map(|network| &network.addresses);
-        let pairs: Vec<_> = offers.map(|offer| format!("{}={}", offer.alias, offer.address)).collect();
+        let entries = networks.flat_map(|network| &network.addresses);
+        let pairs: Vec<_> = entries.map(|entry| format!("{}={}", entry.alias, entry.address)).collect();
         assert_eq!(pairs, ["vpn=10.8.0.1", "default=10.0.0.1"]);
-        update_secondary_interfaces(&mut node, &config, &now[2..]);
-        assert_eq!(node, known);
+        update_secondary_interfaces(&mut node, &config, &after[2..]);
+        assert_eq!(node, original);
     }
 
     #[test]
-    fn an_address_is_offered_under_every_name_that_fits() {
+    fn address_gets_every_matching_alias() {
         let interface = Interface {
             name: "eth0".to_owned(),
-            mac: String::new(),
-            addresses: vec!["10.1.2.3".parse().unwrap(), "fd00::1".parse().unwrap()],
+            mac_address: String::new(),
+            set_addresses: vec!["10.1.2.3".parse().unwrap(), "fd00::1".parse().unwrap()],
         };
         let network = |cidr: &str, interface: &str| HostNetwork {
             cidr: cidr.to_owned(),
@@ -478,8 +492,8 @@ mod tests {
             ("other".to_owned(), network("", "eth1")),
             ("six".to_owned(), network("fd00::/8", "eth0")),
         ];
-        let offered = aliased(&interface, "eth0", &networks.into());
-        let pairs: Vec<_> = offered.iter().map(|offer| format!("{}={}", offer.alias, offer.address)).collect();
+        let entries = aliased_addresses(&interface, "eth0", &networks.into());
+        let pairs: Vec<_> = entries.iter().map(|entry| format!("{}={}", entry.alias, entry.address)).collect();
         assert_eq!(pairs, ["default=10.1.2.3", "inner=10.1.2.3", "default=fd00::1", "six=fd00::1"]);
     }
 
@@ -499,15 +513,15 @@ mod tests {
     }
 
     #[test]
-    fn ranges_hold_their_addresses() {
-        for (range, address, holds) in [
+    fn cidr_contains_matches_ranges() {
+        for (range, address, expected) in [
             ("10.0.0.0/8", "10.255.0.1", true),
             ("10.0.0.0/8", "11.0.0.1", false),
             ("0.0.0.0/0", "1.2.3.4", true),
             ("10.0.0.0/8", "fd00::1", false),
             ("nonsense", "10.0.0.1", false),
         ] {
-            assert_eq!(contains(range, address.parse().unwrap()), holds, "{range} {address}");
+            assert_eq!(cidr_contains(range, address.parse().unwrap()), expected, "{range} {address}");
         }
     }
 }

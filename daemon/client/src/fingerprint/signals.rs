@@ -4,5 +4,5 @@ use nomadd_model::Node;
 
 /// Adds `os.signals`.
 pub fn fingerprint(node: &mut Node) {
-    super::set(node, "os.signals", nomadd_supervisor::signals::names().join(","));
+    super::set_attribute(node, "os.signals", nomadd_supervisor::signals::names().join(","));
 }

@@ -21,9 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else {
 
 /// The result of probing the configured volumes.
 #[derive(Debug, Default)]
-pub struct Volumes {
+pub struct ProbedVolumes {
     /// The available volumes by name.
-    pub offered: BTreeMap<String, HostVolumeInfo>,
+    pub available: BTreeMap<String, HostVolumeInfo>,
     /// The volumes that are missing or have not responded.
     pub pending: Vec<PendingVolume>,
 }
@@ -32,17 +32,17 @@ pub struct Volumes {
 #[derive(Debug)]
 pub struct PendingVolume {
     volume: HostVolumeInfo,
-    answer: oneshot::Receiver<bool>,
+    probe: oneshot::Receiver<bool>,
 }
 
 impl PendingVolume {
     /// Waits without a time limit until the volume's path exists.
     pub async fn wait_available(self) -> Option<HostVolumeInfo> {
-        let Self { volume, answer } = self;
+        let Self { volume, probe } = self;
         let HostVolumeInfo { name, path, .. } = &volume;
-        if !answer.await.ok()? {
+        if !probe.await.ok()? {
             warn_missing(name, path);
-            spawn_probe(path.into(), once_it_exists).await.ok()?;
+            spawn_probe(path.into(), pending_until_exists).await.ok()?;
         }
         tracing::info!("host_volume {name:?}: {path} is available now");
         Some(volume)
@@ -53,9 +53,9 @@ impl PendingVolume {
 /// respond stays offered if it is in `previous`, so that its tasks keep waiting for it.
 pub async fn fingerprint(
     configured: &BTreeMap<String, HostVolume>,
-    before: &BTreeMap<String, HostVolumeInfo>,
-) -> Volumes {
-    probe_all(configured, before, path_exists).await
+    previous: &BTreeMap<String, HostVolumeInfo>,
+) -> ProbedVolumes {
+    probe_all(configured, previous, path_exists).await
 }
 
 fn warn_missing(name: &str, path: &str) {
@@ -63,30 +63,30 @@ fn warn_missing(name: &str, path: &str) {
 }
 
 /// A probe that has no result while the path is missing.
-fn once_it_exists(path: &Path) -> Option<bool> {
+fn pending_until_exists(path: &Path) -> Option<bool> {
     path_exists(path).filter(|exists| *exists)
 }
 
 async fn probe_all(
     configured: &BTreeMap<String, HostVolume>,
-    before: &BTreeMap<String, HostVolumeInfo>,
+    previous: &BTreeMap<String, HostVolumeInfo>,
     path_exists: fn(&Path) -> Option<bool>,
-) -> Volumes {
+) -> ProbedVolumes {
     // The probes run concurrently, so that several unresponsive volumes take no longer than one.
     let probes: Vec<_> =
         configured.iter().map(|(name, volume)| (name, volume, spawn_probe(volume.path.clone(), path_exists))).collect();
     let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
-    let mut volumes = Volumes::default();
-    for (name, HostVolume { path, read_only }, mut answer) in probes {
-        let (text, read_only) = (path.to_string_lossy().into_owned(), *read_only);
-        let volume = HostVolumeInfo { id: String::new(), name: name.clone(), path: text, read_only };
-        match tokio::time::timeout_at(deadline, &mut answer).await {
+    let mut volumes = ProbedVolumes::default();
+    for (name, HostVolume { path, read_only }, mut probe) in probes {
+        let (path_string, read_only) = (path.to_string_lossy().into_owned(), *read_only);
+        let volume = HostVolumeInfo { id: String::new(), name: name.clone(), path: path_string, read_only };
+        match tokio::time::timeout_at(deadline, &mut probe).await {
             Ok(Ok(true)) => {
-                volumes.offered.insert(name.clone(), volume);
+                volumes.available.insert(name.clone(), volume);
             }
             Ok(Ok(false)) => {
                 warn_missing(name, &volume.path);
-                volumes.pending.push(PendingVolume { volume, answer: spawn_probe(path.clone(), once_it_exists) });
+                volumes.pending.push(PendingVolume { volume, probe: spawn_probe(path.clone(), pending_until_exists) });
             }
             Ok(Err(_)) => tracing::error!(
                 "host_volume {name:?}: not offered, because no thread can be started to probe {}; reload the agent \
@@ -94,7 +94,7 @@ async fn probe_all(
                 path.display()
             ),
             Err(_) => {
-                let was_offered = before.get(name) == Some(&volume);
+                let was_offered = previous.get(name) == Some(&volume);
                 tracing::error!(
                     "host_volume {name:?}: {} did not respond within {} s, check its file system; {}",
                     path.display(),
@@ -106,9 +106,9 @@ async fn probe_all(
                     }
                 );
                 if was_offered {
-                    volumes.offered.insert(name.clone(), volume.clone());
+                    volumes.available.insert(name.clone(), volume.clone());
                 }
-                volumes.pending.push(PendingVolume { volume, answer });
+                volumes.pending.push(PendingVolume { volume, probe });
             }
         }
     }
@@ -119,28 +119,32 @@ async fn probe_all(
 fn path_exists(path: &Path) -> Option<bool> {
     match rustix::fs::stat(path) {
         Err(Errno::IO | Errno::STALE | Errno::NOTCONN | Errno::SHUTDOWN | Errno::UCLEAN) => None,
-        found => Some(found.is_ok()),
+        result => Some(result.is_ok()),
     }
 }
 
 /// Probes a path on a new thread. If the thread cannot be started, the channel closes.
 fn spawn_probe(path: PathBuf, path_exists: fn(&Path) -> Option<bool>) -> oneshot::Receiver<bool> {
-    let (answer, answered) = oneshot::channel();
-    let check = move || probe_until_known(&path, path_exists, answer);
+    let (result_tx, result_rx) = oneshot::channel();
+    let check = move || probe_until_result(&path, path_exists, result_tx);
     drop(std::thread::Builder::new().name("host-volume".into()).spawn(check));
-    answered
+    result_rx
 }
 
 /// Probes until there is a result or the receiver is dropped. Blocking. There is no result while the path's file system
 /// is not mounted, because a database would initialise itself in the empty mount point.
-fn probe_until_known(path: &Path, mut path_exists: impl FnMut(&Path) -> Option<bool>, answer: oneshot::Sender<bool>) {
-    if let Some(missing) = mounts::missing(path) {
+fn probe_until_result(
+    path: &Path,
+    mut path_exists: impl FnMut(&Path) -> Option<bool>,
+    result_tx: oneshot::Sender<bool>,
+) {
+    if let Some(missing) = mounts::missing_mount_error(path) {
         tracing::warn!("the host_volume {} is not offered: {missing}", path.display());
     }
-    while !answer.is_closed() {
-        let found = if mounts::missing(path).is_none() { path_exists(path) } else { None };
-        if let Some(found) = found {
-            let _receiver_dropped = answer.send(found);
+    while !result_tx.is_closed() {
+        let exists = if mounts::missing_mount_error(path).is_none() { path_exists(path) } else { None };
+        if let Some(exists) = exists {
+            let _receiver_dropped = result_tx.send(exists);
             return;
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -159,52 +163,52 @@ mod tests {
 
     #[tokio::test]
     async fn a_volume_may_be_a_file_and_a_missing_one_is_offered_when_it_appears() {
-        for place in ["/", "/etc/passwd"] {
-            let found = fingerprint(&volume(place), &BTreeMap::new()).await.offered;
-            assert_eq!((found["data"].path.as_str(), found["data"].read_only), (place, true));
+        for existing_path in ["/", "/etc/passwd"] {
+            let probed = fingerprint(&volume(existing_path), &BTreeMap::new()).await.available;
+            assert_eq!((probed["data"].path.as_str(), probed["data"].read_only), (existing_path, true));
         }
         let dir = crate::testing::TempDir::new("volume");
         let path = dir.path().join("late");
-        let mut found = fingerprint(&volume(path.to_str().unwrap()), &BTreeMap::new()).await;
-        assert!(found.offered.is_empty());
+        let mut probed = fingerprint(&volume(path.to_str().unwrap()), &BTreeMap::new()).await;
+        assert!(probed.available.is_empty());
         std::fs::create_dir(&path).unwrap();
-        assert_eq!(found.pending.pop().unwrap().wait_available().await.unwrap().name, "data");
+        assert_eq!(probed.pending.pop().unwrap().wait_available().await.unwrap().name, "data");
     }
 
     #[test]
     fn a_failing_disk_is_probed_until_it_responds_or_the_receiver_is_dropped() {
-        let (answer, mut answered) = oneshot::channel();
+        let (result_tx, mut result_rx) = oneshot::channel();
         let mut probes = [None, None, Some(true)].into_iter();
-        probe_until_known(Path::new("/"), |_| probes.next().unwrap(), answer);
-        assert_eq!(answered.try_recv(), Ok(true));
-        let (answer, answered) = oneshot::channel();
-        let mut waiting = Some(answered);
+        probe_until_result(Path::new("/"), |_| probes.next().unwrap(), result_tx);
+        assert_eq!(result_rx.try_recv(), Ok(true));
+        let (result_tx, result_rx) = oneshot::channel();
+        let mut receiver = Some(result_rx);
         let failing = |_: &Path| {
-            drop(waiting.take().expect("probed again after the receiver was dropped"));
+            drop(receiver.take().expect("probed again after the receiver was dropped"));
             None
         };
-        probe_until_known(Path::new("/"), failing, answer);
+        probe_until_result(Path::new("/"), failing, result_tx);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_unresponsive_volume_blocks_nothing_and_is_offered_when_it_responds() {
-        static ANSWERS: AtomicBool = AtomicBool::new(false);
-        fn late(_: &Path) -> Option<bool> {
-            while !ANSWERS.load(Ordering::Relaxed) {
+        static RESPONDING: AtomicBool = AtomicBool::new(false);
+        fn slow_probe(_: &Path) -> Option<bool> {
+            while !RESPONDING.load(Ordering::Relaxed) {
                 std::thread::sleep(Duration::from_millis(1));
             }
             Some(true)
         }
         let configured = volume("/mnt/slow");
-        let mut first = probe_all(&configured, &BTreeMap::new(), late).await;
+        let mut first = probe_all(&configured, &BTreeMap::new(), slow_probe).await;
         let (id, name, path) = (String::new(), "data".to_owned(), "/mnt/slow".to_owned());
         let expected = HostVolumeInfo { id, name, path, read_only: true };
-        let before = BTreeMap::from([("data".to_owned(), expected.clone())]);
-        let again = probe_all(&configured, &before, late).await;
-        let moved = probe_all(&volume("/mnt/other"), &before, late).await;
-        assert!(first.offered.is_empty() && moved.offered.is_empty());
-        assert_eq!(again.offered, before, "a volume that was offered stays offered");
-        ANSWERS.store(true, Ordering::Relaxed);
+        let previous = BTreeMap::from([("data".to_owned(), expected.clone())]);
+        let reprobed = probe_all(&configured, &previous, slow_probe).await;
+        let moved = probe_all(&volume("/mnt/other"), &previous, slow_probe).await;
+        assert!(first.available.is_empty() && moved.available.is_empty());
+        assert_eq!(reprobed.available, previous, "a volume that was offered stays offered");
+        RESPONDING.store(true, Ordering::Relaxed);
         assert_eq!(first.pending.pop().unwrap().wait_available().await, Some(expected));
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use nomadd_model::{Bytes, StreamFrame};
 use nomadd_runtime::Pool;
 
-use crate::fs::confined::Root;
-use crate::fs::{CHUNK, Follow, FsError, Origin, read_at};
+use crate::fs::confined::ConfinedRoot;
+use crate::fs::{CHUNK_BYTES, FollowMode, FsError, OffsetOrigin, read_at};
 
 /// The delay between polls of a file that does not grow. It starts short, so that new lines appear promptly.
 #[derive(Debug)]
@@ -38,23 +38,23 @@ pub struct FileStream {
     name: String,
     path: PathBuf,
     offset: u64,
-    follow: Follow,
+    follow: FollowMode,
     backoff: PollBackoff,
     pool: Option<Pool>,
-    ended: bool,
+    finished: bool,
 }
 
 /// Converts an origin and offset to a position in `size` bytes.
-pub(super) fn resolve_offset(origin: Origin, offset: i64, size: u64) -> u64 {
+pub(super) fn resolve_offset(origin: OffsetOrigin, offset: i64, size: u64) -> u64 {
     let offset = u64::try_from(offset).unwrap_or(0);
     match origin {
-        Origin::Start => offset.min(size),
-        Origin::End => size.saturating_sub(offset),
+        OffsetOrigin::Start => offset.min(size),
+        OffsetOrigin::End => size.saturating_sub(offset),
     }
 }
 
 /// The size of an open file, and whether it is still linked.
-pub(super) fn state(file: &OwnedFd) -> (u64, bool) {
+pub(super) fn size_and_is_linked(file: &OwnedFd) -> (u64, bool) {
     match rustix::fs::fstat(file) {
         Ok(stat) => (u64::try_from(stat.st_size).unwrap_or(0), stat.st_nlink > 0),
         Err(_) => (0, false),
@@ -62,57 +62,57 @@ pub(super) fn state(file: &OwnedFd) -> (u64, bool) {
 }
 
 impl FileStream {
-    pub(super) fn open(root: &Root, name: &str, origin: Origin, offset: i64) -> Result<Self, FsError> {
+    pub(super) fn open(root: &ConfinedRoot, name: &str, origin: OffsetOrigin, offset: i64) -> Result<Self, FsError> {
         if offset < 0 {
-            return Err(FsError::Offset { path: name.to_owned(), offset });
+            return Err(FsError::InvalidOffset { path: name.to_owned(), offset });
         }
         let file = root.open(name)?;
-        let (size, _) = state(&file);
+        let (size, _) = size_and_is_linked(&file);
         Ok(Self {
             file: Arc::new(file),
             name: name.to_owned(),
-            path: root.display(name),
+            path: root.display_path(name),
             offset: resolve_offset(origin, offset, size),
-            follow: Follow::No,
+            follow: FollowMode::StopAtEnd,
             backoff: PollBackoff::new(),
             pool: None,
-            ended: false,
+            finished: false,
         })
     }
 
-    pub(super) fn with(mut self, pool: Pool, follow: Follow) -> Self {
+    pub(super) fn with_pool_and_mode(mut self, pool: Pool, follow: FollowMode) -> Self {
         (self.pool, self.follow) = (Some(pool), follow);
         self
     }
 
-    fn event(&self, event: &str) -> StreamFrame {
+    fn event_frame(&self, event: &str) -> StreamFrame {
         let offset = i64::try_from(self.offset).unwrap_or(i64::MAX);
         StreamFrame { data: Bytes::default(), file: self.name.clone(), file_event: event.to_owned(), offset }
     }
 
     /// The next frame, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
-        let Some(pool) = self.pool.clone().filter(|_| !self.ended) else { return Ok(None) };
+        let Some(pool) = self.pool.clone().filter(|_| !self.finished) else { return Ok(None) };
         loop {
-            let bytes = read_at(&pool, &self.file, &self.path, self.offset, CHUNK).await?;
+            let bytes = read_at(&pool, &self.file, &self.path, self.offset, CHUNK_BYTES).await?;
             if !bytes.is_empty() {
                 self.backoff.reset();
                 self.offset += bytes.len() as u64;
-                let frame = self.event("");
+                let frame = self.event_frame("");
                 return Ok(Some(StreamFrame { data: Bytes(bytes), ..frame }));
             }
-            if self.follow == Follow::No {
-                self.ended = true;
+            if self.follow == FollowMode::StopAtEnd {
+                self.finished = true;
                 return Ok(None);
             }
-            let (size, is_linked) = state(&self.file);
+            let (size, is_linked) = size_and_is_linked(&self.file);
             if size < self.offset {
                 self.offset = 0;
-                return Ok(Some(self.event("file truncated")));
+                return Ok(Some(self.event_frame("file truncated")));
             }
             if !is_linked {
-                self.ended = true;
-                return Ok(Some(self.event("file deleted")));
+                self.finished = true;
+                return Ok(Some(self.event_frame("file deleted")));
             }
             self.backoff.wait().await;
         }

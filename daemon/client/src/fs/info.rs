@@ -4,13 +4,13 @@ use nomadd_model::{AllocFileInfo, Time};
 use rustix::fs::{FileType, Stat};
 
 /// A file's entry in a listing.
-pub fn of(name: &str, stat: &Stat) -> AllocFileInfo {
+pub fn file_info(name: &str, stat: &Stat) -> AllocFileInfo {
     let kind = FileType::from_raw_mode(stat.st_mode);
     #[expect(clippy::useless_conversion, reason = "the types of these fields differ between platforms")]
     let mod_time = Time(i64::from(stat.st_mtime) * 1_000_000_000 + i64::try_from(stat.st_mtime_nsec).unwrap_or(0));
     AllocFileInfo {
         content_type: String::new(),
-        file_mode: mode(kind, stat.st_mode),
+        file_mode: mode_string(kind, stat.st_mode),
         is_dir: kind == FileType::Directory,
         mod_time,
         name: name.to_owned(),
@@ -19,7 +19,7 @@ pub fn of(name: &str, stat: &Stat) -> AllocFileInfo {
 }
 
 /// The mode as Go writes it: `drwxr-xr-x`, `prw-------`, `dtrwxrwxrwx`.
-fn mode(kind: FileType, mode: u32) -> String {
+fn mode_string(kind: FileType, mode: u32) -> String {
     let mut text = String::with_capacity(12);
     text.push_str(match kind {
         FileType::Directory => "d",
@@ -64,7 +64,7 @@ pub fn kind_name(kind: FileType) -> &'static str {
 /// The type of a file's content: by its name, else by its first bytes.
 pub fn content_type(name: &str, head: &[u8]) -> String {
     let extension = name.rsplit_once('.').map(|(_, extension)| extension.to_ascii_lowercase());
-    let known = match extension.as_deref() {
+    let by_extension = match extension.as_deref() {
         Some("json") => "application/json",
         Some("html" | "htm") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
@@ -78,13 +78,13 @@ pub fn content_type(name: &str, head: &[u8]) -> String {
         Some("wasm") => "application/wasm",
         _ => "",
     };
-    if !known.is_empty() {
-        return known.to_owned();
+    if !by_extension.is_empty() {
+        return by_extension.to_owned();
     }
-    let binary = |byte: &u8| matches!(byte, 0..=8 | 0x0b | 0x0e..=0x1a | 0x1c..=0x1f);
+    let is_binary = |byte: &u8| matches!(byte, 0..=8 | 0x0b | 0x0e..=0x1a | 0x1c..=0x1f);
     if head.starts_with(b"\x1f\x8b\x08") {
         "application/x-gzip".to_owned()
-    } else if head.iter().any(binary) {
+    } else if head.iter().any(is_binary) {
         "application/octet-stream".to_owned()
     } else {
         "text/plain; charset=utf-8".to_owned()
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_read_as_in_go() {
+    fn mode_strings_match_go() {
         for (kind, bits, text) in [
             (FileType::Directory, 0o755, "drwxr-xr-x"),
             (FileType::RegularFile, 0o644, "-rw-r--r--"),
@@ -106,7 +106,7 @@ mod tests {
             (FileType::RegularFile, 0o4755, "urwxr-xr-x"),
             (FileType::CharacterDevice, 0o620, "Dcrw--w----"),
         ] {
-            assert_eq!(mode(kind, bits), text);
+            assert_eq!(mode_string(kind, bits), text);
         }
     }
 

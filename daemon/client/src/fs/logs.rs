@@ -7,29 +7,29 @@ use std::sync::Arc;
 use nomadd_model::{Bytes, StreamFrame};
 use nomadd_supervisor::logs::{self, LogFile, Stream};
 
-use crate::fs::confined::Root;
+use crate::fs::confined::ConfinedRoot;
 use crate::fs::follow::{PollBackoff, resolve_offset};
-use crate::fs::{AllocationFiles, CHUNK, Follow, FsError, Origin, read_at};
+use crate::fs::{AllocationFiles, CHUNK_BYTES, FollowMode, FsError, OffsetOrigin, read_at};
 
-const DIRECTORY: &str = "alloc/logs";
+const LOG_DIR: &str = "alloc/logs";
 
 /// The output of a task in frames.
 #[derive(Debug)]
 pub struct LogStream {
-    root: Root,
+    root: ConfinedRoot,
     task: String,
     stream: Stream,
-    follow: Follow,
+    follow: FollowMode,
     files: AllocationFiles,
-    current: Option<Current>,
+    current: Option<CurrentFile>,
     /// The index of the file to open next, while none is open.
-    from: u64,
-    skip: u64,
+    next_index: u64,
+    start_offset: u64,
     backoff: PollBackoff,
 }
 
 #[derive(Debug)]
-struct Current {
+struct CurrentFile {
     file: Arc<OwnedFd>,
     path: PathBuf,
     name: String,
@@ -40,22 +40,22 @@ struct Current {
 }
 
 /// The files of a stream, looked up in a directory that was resolved beneath the allocation's.
-fn list(root: &Root, task: &str, stream: Stream) -> Result<Vec<LogFile>, FsError> {
-    let directory = match root.open_directory(DIRECTORY) {
+fn list_log_files(root: &ConfinedRoot, task: &str, stream: Stream) -> Result<Vec<LogFile>, FsError> {
+    let directory = match root.open_directory(LOG_DIR) {
         Ok(directory) => directory,
         Err(FsError::NotFound { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
     let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
     logs::list(Path::new(&path), task, stream).map_err(|source| FsError::System {
-        what: "read",
-        path: root.display(DIRECTORY),
+        operation: "read",
+        path: root.display_path(LOG_DIR),
         source,
     })
 }
 
 /// Converts an offset across all files to a file index and a position in it.
-fn locate(files: &[LogFile], origin: Origin, offset: i64) -> (u64, u64) {
+fn locate(files: &[LogFile], origin: OffsetOrigin, offset: i64) -> (u64, u64) {
     let total = files.iter().map(|file| file.size).sum();
     let mut rest = resolve_offset(origin, offset, total);
     for file in files {
@@ -70,32 +70,32 @@ fn locate(files: &[LogFile], origin: Origin, offset: i64) -> (u64, u64) {
 
 impl LogStream {
     pub(super) async fn open(
-        root: Root,
+        root: ConfinedRoot,
         task: &str,
         stream: Stream,
-        origin: Origin,
+        origin: OffsetOrigin,
         offset: i64,
-        follow: Follow,
+        follow: FollowMode,
         files: AllocationFiles,
     ) -> Result<Self, FsError> {
         let name = task.to_owned();
-        let known = files.blocking(move |root| list(root, &name, stream)).await?;
-        let (from, skip) = locate(&known, origin, offset);
+        let log_files = files.run_blocking(move |root| list_log_files(root, &name, stream)).await?;
+        let (next_index, start_offset) = locate(&log_files, origin, offset);
         let (task, current, backoff) = (task.to_owned(), None, PollBackoff::new());
-        Ok(Self { root, task, stream, follow, files, current, from, skip, backoff })
+        Ok(Self { root, task, stream, follow, files, current, next_index, start_offset, backoff })
     }
 
     /// The next frame, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
         loop {
             // Check before reading, so that output written just before the exit is not missed.
-            let is_finished = self.follow == Follow::No || self.files.is_task_dead(&self.task);
+            let is_finished = self.follow == FollowMode::StopAtEnd || self.files.is_task_dead(&self.task);
             if self.current.is_none() {
-                self.current = self.open_from(self.from).await?;
+                self.current = self.open_from(self.next_index).await?;
             }
             if let Some(current) = &mut self.current {
                 let pool = &self.files.pool;
-                let bytes = read_at(pool, &current.file, &current.path, current.offset, CHUNK).await?;
+                let bytes = read_at(pool, &current.file, &current.path, current.offset, CHUNK_BYTES).await?;
                 if !bytes.is_empty() {
                     self.backoff.reset();
                     current.offset += bytes.len() as u64;
@@ -107,13 +107,13 @@ impl LogStream {
                     }));
                 }
                 if current.complete {
-                    (self.from, self.skip) = (current.index + 1, 0);
+                    (self.next_index, self.start_offset) = (current.index + 1, 0);
                     self.current = None;
                     continue;
                 }
-                let newer = self.newer_than(current_index(self.current.as_ref())).await?;
+                let has_newer = self.has_file_newer_than(current_index(self.current.as_ref())).await?;
                 if let Some(current) = &mut self.current
-                    && newer
+                    && has_newer
                 {
                     current.complete = true;
                     continue;
@@ -126,25 +126,27 @@ impl LogStream {
         }
     }
 
-    async fn newer_than(&self, index: u64) -> Result<bool, FsError> {
+    async fn has_file_newer_than(&self, index: u64) -> Result<bool, FsError> {
         let (task, stream) = (self.task.clone(), self.stream);
         self.files
-            .blocking(move |root| Ok(list(root, &task, stream)?.last().is_some_and(|newest| newest.index > index)))
+            .run_blocking(move |root| {
+                Ok(list_log_files(root, &task, stream)?.last().is_some_and(|newest| newest.index > index))
+            })
             .await
     }
 
     /// Opens the oldest file with at least this index, skipping files that rotation has deleted.
-    async fn open_from(&self, from: u64) -> Result<Option<Current>, FsError> {
-        let (task, stream, skip) = (self.task.clone(), self.stream, self.skip);
+    async fn open_from(&self, min_index: u64) -> Result<Option<CurrentFile>, FsError> {
+        let (task, stream, start_offset) = (self.task.clone(), self.stream, self.start_offset);
         let root = self.root.clone();
         let opened = self.files.pool.run(move || {
-            for file in list(&root, &task, stream)?.iter().filter(|file| file.index >= from) {
-                let name = format!("{DIRECTORY}/{}", logs::file_name(&task, stream, file.index));
+            for file in list_log_files(&root, &task, stream)?.iter().filter(|file| file.index >= min_index) {
+                let name = format!("{LOG_DIR}/{}", logs::file_name(&task, stream, file.index));
                 match root.open(&name) {
                     Ok(opened) => {
-                        let offset = if file.index == from { skip } else { 0 };
-                        let (file, path, index) = (Arc::new(opened), root.display(&name), file.index);
-                        return Ok(Some(Current { file, path, name, index, offset, complete: false }));
+                        let offset = if file.index == min_index { start_offset } else { 0 };
+                        let (file, path, index) = (Arc::new(opened), root.display_path(&name), file.index);
+                        return Ok(Some(CurrentFile { file, path, name, index, offset, complete: false }));
                     }
                     Err(FsError::NotFound { .. }) => {}
                     Err(error) => return Err(error),
@@ -156,7 +158,7 @@ impl LogStream {
     }
 }
 
-fn current_index(current: Option<&Current>) -> u64 {
+fn current_index(current: Option<&CurrentFile>) -> u64 {
     current.map_or(0, |current| current.index)
 }
 
@@ -165,20 +167,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offset_counts_over_all_files() {
+    fn offset_spans_all_rotated_files() {
         let file = |index, size| LogFile { index, path: PathBuf::new(), size };
         let files = [file(3, 10), file(4, 10), file(5, 5)];
         for (origin, offset, expected) in [
-            (Origin::Start, 0, (3, 0)),
-            (Origin::Start, 12, (4, 2)),
-            (Origin::Start, 99, (5, 5)),
-            (Origin::End, 3, (5, 2)),
-            (Origin::End, 7, (4, 8)),
-            (Origin::End, 99, (3, 0)),
-            (Origin::End, 0, (5, 5)),
+            (OffsetOrigin::Start, 0, (3, 0)),
+            (OffsetOrigin::Start, 12, (4, 2)),
+            (OffsetOrigin::Start, 99, (5, 5)),
+            (OffsetOrigin::End, 3, (5, 2)),
+            (OffsetOrigin::End, 7, (4, 8)),
+            (OffsetOrigin::End, 99, (3, 0)),
+            (OffsetOrigin::End, 0, (5, 5)),
         ] {
             assert_eq!(locate(&files, origin, offset), expected, "{origin:?} {offset}");
         }
-        assert_eq!(locate(&[], Origin::End, 5), (0, 0));
+        assert_eq!(locate(&[], OffsetOrigin::End, 5), (0, 0));
     }
 }

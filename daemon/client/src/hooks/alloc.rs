@@ -26,9 +26,9 @@ pub enum AllocOrigin {
 
 /// Why `postrun` is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AllocEnd {
+pub enum PostrunReason {
     /// The allocation is terminal.
-    Finished,
+    Terminal,
     /// The host shuts down, and the allocation runs again after the boot if servers still want it.
     HostShutdown,
 }
@@ -62,7 +62,7 @@ pub trait AllocHook: Send + Sync {
     /// Runs in reverse order after all tasks have exited, also if `prerun` failed, was cancelled or was not reached, and again
     /// after each restart of the agent. It may retry for as long as it needs; the allocation's files stay until it returns. It is
     /// cancelled a few seconds after the host or a `-dev` agent begins to shut down.
-    async fn postrun(&mut self, _alloc: &AllocHandle, _end: AllocEnd) {}
+    async fn postrun(&mut self, _alloc: &AllocHandle, _reason: PostrunReason) {}
     /// Runs in reverse order, on a newly built hook, before the allocation's files and state are removed.
     async fn destroy(&mut self, _alloc: &AllocHandle) {}
 }

@@ -33,37 +33,38 @@ pub(crate) struct Sandbox {
     pub alloc_dir: PathBuf,
     pub task_dir: PathBuf,
     /// The client's `disable_file_sandbox`. It never applies to writing.
-    pub reads_anywhere: bool,
+    pub unconfined_reads: bool,
 }
 
 impl Sandbox {
     /// The path relative to the allocation's directory, if it is lexically beneath it. Symlinks are checked when it is
     /// opened.
-    pub fn relative(&self, path: &Path) -> Option<PathBuf> {
+    pub fn relative_path(&self, path: &Path) -> Option<PathBuf> {
         normalize(&self.task_dir.join(path)).strip_prefix(normalize(&self.alloc_dir)).ok().map(Path::to_owned)
     }
 
     /// Like `relative_path`, but an absolute path outside the allocation is taken as relative to the task's directory.
-    pub fn destination(&self, path: &str) -> Result<PathBuf, BadDestination> {
+    pub fn resolve_destination(&self, path: &str) -> Result<PathBuf, BadDestination> {
         if path.contains(char::is_control) {
             return Err(BadDestination::ControlCharacter);
         }
-        let inside = self.relative(Path::new(path)).or_else(|| self.relative(Path::new(path.strip_prefix('/')?)));
-        inside.filter(|path| path.file_name().is_some()).ok_or(BadDestination::Escapes)
+        let relative =
+            self.relative_path(Path::new(path)).or_else(|| self.relative_path(Path::new(path.strip_prefix('/')?)));
+        relative.filter(|path| path.file_name().is_some()).ok_or(BadDestination::Escapes)
     }
 }
 
 /// Removes `.` and `..` from a path without accessing the file system.
 pub(crate) fn normalize(path: &Path) -> PathBuf {
-    let mut normal = PathBuf::new();
+    let mut normalized = PathBuf::new();
     for component in path.components() {
         match component {
-            Component::ParentDir => _ = normal.pop(),
+            Component::ParentDir => _ = normalized.pop(),
             Component::CurDir => {}
-            other => normal.push(other),
+            other => normalized.push(other),
         }
     }
-    normal
+    normalized
 }
 
 /// The mode and owner of a file.
@@ -76,7 +77,7 @@ pub(crate) struct Permissions {
 
 /// How an existing file is overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Replace {
+pub(crate) enum ReplaceMode {
     /// Readers see the old content or the new one.
     ByRename,
     /// A container that binds the single file would keep the old one after a rename.
@@ -84,22 +85,22 @@ pub(crate) enum Replace {
 }
 
 /// Whether an error means that a path or one of its symlinks leaves the allocation's directory.
-pub(crate) fn escapes(error: &io::Error) -> bool {
+pub(crate) fn is_escape_error(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::CrossesDevices
 }
 
 /// Reads a regular file of at most `limit` bytes. A relative path starts at the task's directory.
 pub(crate) fn read(sandbox: &Sandbox, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-    let found = if sandbox.reads_anywhere {
+    let located = if sandbox.unconfined_reads {
         rustix::fs::open(sandbox.task_dir.join(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?.into()
     } else {
-        locate(&open_root(sandbox)?, &sandbox.relative(path).ok_or(Errno::XDEV)?, OFlags::empty())?
+        locate(&open_root(sandbox)?, &sandbox.relative_path(path).ok_or(Errno::XDEV)?, OFlags::empty())?
     };
-    if !found.metadata()?.is_file() {
+    if !located.metadata()?.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     let mut content = Vec::new();
-    reopen(&found, OpenOptions::new().read(true))?.take(limit as u64 + 1).read_to_end(&mut content)?;
+    reopen(&located, OpenOptions::new().read(true))?.take(limit as u64 + 1).read_to_end(&mut content)?;
     if content.len() > limit {
         return Err(io::Error::other(format!("the file is larger than the {limit} bytes that may be read")));
     }
@@ -108,28 +109,29 @@ pub(crate) fn read(sandbox: &Sandbox, path: &Path, limit: usize) -> io::Result<V
 
 /// A file that is to be written.
 #[derive(Debug)]
-pub(crate) struct Output {
+pub(crate) struct OutputFile {
     /// Relative to the allocation's directory.
     pub path: PathBuf,
     pub content: Vec<u8>,
     pub permissions: Permissions,
-    pub replace: Replace,
+    pub replace: ReplaceMode,
 }
 
 /// Writes a file, and returns whether its content changed. There is no fsync: after a power loss it is rendered again.
-pub(crate) fn write(sandbox: &Sandbox, output: &Output, random: u64) -> io::Result<bool> {
-    let Output { path, content, permissions, replace } = output;
+pub(crate) fn write(sandbox: &Sandbox, output: &OutputFile, random: u64) -> io::Result<bool> {
+    let OutputFile { path, content, permissions, replace } = output;
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::ISDIR)?;
-    let directory = make_directories(&open_root(sandbox)?, parent)?;
+    let directory = create_directories(&open_root(sandbox)?, parent)?;
     let existing =
-        locate(&directory, Path::new(name), OFlags::NOFOLLOW).and_then(|found| Ok((found.metadata()?, found)));
+        locate(&directory, Path::new(name), OFlags::NOFOLLOW).and_then(|located| Ok((located.metadata()?, located)));
     // A hard-linked file may be a file of the host, which must not be changed through this link.
     let existing = existing.ok().filter(|(metadata, _)| metadata.is_file() && metadata.nlink() == 1);
-    let is_same = existing.as_ref().is_some_and(|(metadata, found)| has_content(found, metadata, content));
+    let content_unchanged =
+        existing.as_ref().is_some_and(|(metadata, located)| has_content(located, metadata, content));
     match existing {
-        Some((metadata, _)) if is_same && has_permissions(&metadata, *permissions) => {}
-        Some((_, found)) if *replace == Replace::InPlace => {
-            let mut file = reopen(&found, OpenOptions::new().write(true))?;
+        Some((metadata, _)) if content_unchanged && has_permissions(&metadata, *permissions) => {}
+        Some((_, located)) if *replace == ReplaceMode::InPlace => {
+            let mut file = reopen(&located, OpenOptions::new().write(true))?;
             set_permissions(&file, *permissions)?;
             file.write_all(content)?;
             file.set_len(content.len() as u64)?;
@@ -149,7 +151,7 @@ pub(crate) fn write(sandbox: &Sandbox, output: &Output, random: u64) -> io::Resu
             }
         }
     }
-    Ok(!is_same)
+    Ok(!content_unchanged)
 }
 
 fn open_root(sandbox: &Sandbox) -> io::Result<File> {
@@ -164,15 +166,15 @@ fn locate(directory: &File, path: &Path, flags: OFlags) -> io::Result<File> {
     let path = Path::new(".").join(path);
     let attempts =
         (0..MAX_LOOKUP_ATTEMPTS).map(|_| rustix::fs::openat2(directory, &path, flags, Mode::empty(), resolve));
-    let found = attempts.into_iter().find(|result| !matches!(result, Err(Errno::AGAIN | Errno::INTR)));
-    Ok(found.unwrap_or(Err(Errno::AGAIN))?.into())
+    let located = attempts.into_iter().find(|result| !matches!(result, Err(Errno::AGAIN | Errno::INTR)));
+    Ok(located.unwrap_or(Err(Errno::AGAIN))?.into())
 }
 
-fn reopen(found: &File, options: &OpenOptions) -> io::Result<File> {
-    options.open(format!("/proc/self/fd/{}", found.as_raw_fd()))
+fn reopen(located: &File, options: &OpenOptions) -> io::Result<File> {
+    options.open(format!("/proc/self/fd/{}", located.as_raw_fd()))
 }
 
-fn make_directories(root: &File, path: &Path) -> io::Result<File> {
+fn create_directories(root: &File, path: &Path) -> io::Result<File> {
     let mut missing = Vec::new();
     let mut current = path;
     let mut directory = loop {
@@ -181,7 +183,7 @@ fn make_directories(root: &File, path: &Path) -> io::Result<File> {
                 missing.push(name);
                 current = parent;
             }
-            (found, _) => break found?,
+            (located, _) => break located?,
         }
     };
     for name in missing.into_iter().rev() {
@@ -198,12 +200,12 @@ fn make_directories(root: &File, path: &Path) -> io::Result<File> {
     Ok(directory)
 }
 
-fn has_content(found: &File, metadata: &Metadata, content: &[u8]) -> bool {
+fn has_content(located: &File, metadata: &Metadata, content: &[u8]) -> bool {
     if metadata.len() != content.len() as u64 {
         return false;
     }
     let mut existing = vec![0; content.len()];
-    reopen(found, OpenOptions::new().read(true)).and_then(|mut file| file.read_exact(&mut existing)).is_ok()
+    reopen(located, OpenOptions::new().read(true)).and_then(|mut file| file.read_exact(&mut existing)).is_ok()
         && existing == content
 }
 
@@ -230,17 +232,17 @@ mod tests {
     fn sandbox(directory: &tempfile::TempDir) -> Sandbox {
         let alloc_dir = directory.path().join("alloc");
         fs::create_dir_all(alloc_dir.join("web")).unwrap();
-        Sandbox { task_dir: alloc_dir.join("web"), alloc_dir, reads_anywhere: false }
+        Sandbox { task_dir: alloc_dir.join("web"), alloc_dir, unconfined_reads: false }
     }
 
-    fn put(sandbox: &Sandbox, path: &str, content: &str, replace: Replace) -> io::Result<bool> {
+    fn write_file(sandbox: &Sandbox, path: &str, content: &str, replace: ReplaceMode) -> io::Result<bool> {
         let permissions = Permissions { mode: 0o640, uid: None, gid: None };
-        write(sandbox, &Output { path: path.into(), content: content.into(), permissions, replace }, 1)
+        write(sandbox, &OutputFile { path: path.into(), content: content.into(), permissions, replace }, 1)
     }
 
     #[test]
-    fn a_destination_stays_beneath_the_allocation() {
-        let sandbox = Sandbox { alloc_dir: "/data/a1".into(), task_dir: "/data/a1/web".into(), reads_anywhere: true };
+    fn destination_is_confined_to_the_allocation_directory() {
+        let sandbox = Sandbox { alloc_dir: "/data/a1".into(), task_dir: "/data/a1/web".into(), unconfined_reads: true };
         for (path, expected) in [
             ("local/./a", Some("web/local/a")),
             ("../alloc/a", Some("alloc/a")),
@@ -251,28 +253,28 @@ mod tests {
             ("/../../etc/a", None),
             ("..", None),
         ] {
-            assert_eq!(sandbox.destination(path).ok(), expected.map(PathBuf::from), "{path}");
+            assert_eq!(sandbox.resolve_destination(path).ok(), expected.map(PathBuf::from), "{path}");
         }
     }
 
     #[test]
-    fn a_file_is_replaced_only_when_it_differs_and_keeps_its_inode_in_place() {
+    fn file_is_rewritten_only_when_changed_and_in_place_keeps_the_inode() {
         let directory = tempfile::tempdir().unwrap();
         let sandbox = sandbox(&directory);
         let path = sandbox.task_dir.join("a/b/c");
         let inode = || fs::metadata(&path).unwrap().ino();
-        assert!(put(&sandbox, "web/a/b/c", "first", Replace::InPlace).unwrap());
-        let first = inode();
+        assert!(write_file(&sandbox, "web/a/b/c", "first", ReplaceMode::InPlace).unwrap());
+        let first_inode = inode();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o640);
-        assert!(!put(&sandbox, "web/a/b/c", "first", Replace::ByRename).unwrap());
-        assert!(put(&sandbox, "web/a/b/c", "two", Replace::InPlace).unwrap());
-        assert_eq!((inode(), fs::read_to_string(&path).unwrap()), (first, "two".to_owned()));
-        assert!(put(&sandbox, "web/a/b/c", "three", Replace::ByRename).unwrap());
-        assert_ne!(inode(), first);
+        assert!(!write_file(&sandbox, "web/a/b/c", "first", ReplaceMode::ByRename).unwrap());
+        assert!(write_file(&sandbox, "web/a/b/c", "two", ReplaceMode::InPlace).unwrap());
+        assert_eq!((inode(), fs::read_to_string(&path).unwrap()), (first_inode, "two".to_owned()));
+        assert!(write_file(&sandbox, "web/a/b/c", "three", ReplaceMode::ByRename).unwrap());
+        assert_ne!(inode(), first_inode);
     }
 
     #[test]
-    fn links_do_not_lead_out_of_the_allocation() {
+    fn links_cannot_escape_the_allocation_directory() {
         let directory = tempfile::tempdir().unwrap();
         let sandbox = sandbox(&directory);
         let outside = directory.path().join("outside");
@@ -282,13 +284,15 @@ mod tests {
         fs::hard_link(&outside, sandbox.task_dir.join("hard")).unwrap();
 
         for path in ["soft", "up/outside", "../../outside"] {
-            assert!(escapes(&read(&sandbox, Path::new(path), 100).unwrap_err()), "{path}");
+            assert!(is_escape_error(&read(&sandbox, Path::new(path), 100).unwrap_err()), "{path}");
         }
-        let unconfined = Sandbox { reads_anywhere: true, ..sandbox.clone() };
+        let unconfined = Sandbox { unconfined_reads: true, ..sandbox.clone() };
         assert_eq!(read(&unconfined, &outside, 100).unwrap(), b"kept");
-        assert!(matches!(put(&unconfined, "web/up/outside", "x", Replace::ByRename), Err(error) if escapes(&error)));
-        assert!(put(&sandbox, "web/soft", "x", Replace::InPlace).unwrap());
-        assert!(put(&sandbox, "web/hard", "x", Replace::InPlace).unwrap());
+        assert!(
+            matches!(write_file(&unconfined, "web/up/outside", "x", ReplaceMode::ByRename), Err(error) if is_escape_error(&error))
+        );
+        assert!(write_file(&sandbox, "web/soft", "x", ReplaceMode::InPlace).unwrap());
+        assert!(write_file(&sandbox, "web/hard", "x", ReplaceMode::InPlace).unwrap());
         assert_eq!(fs::read_to_string(&outside).unwrap(), "kept");
     }
 }

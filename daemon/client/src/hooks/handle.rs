@@ -11,7 +11,7 @@ use nomadd_model::{AllocationId, Node, Redacted, SecretMap, Task, TaskEvent, Tas
 use nomadd_network::Attachment;
 use nomadd_rpc::{AssignedAllocation, RpcError};
 use nomadd_runtime::{Pool, Runtime, TaskKind};
-use nomadd_supervisor::exec::{ExecSession, Output};
+use nomadd_supervisor::exec::{ExecOutput, ExecSession};
 use nomadd_supervisor::{ExecError, Handle};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,15 +21,15 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 pub use crate::allocation::shared::MountedVolume;
-use crate::allocation::shared::{Message, RequestError, SharedAlloc};
+use crate::allocation::shared::{RequestError, RunnerMessage, SharedAlloc};
 use crate::allocation::task::RestartMode;
 use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, TaskDirectory};
 use crate::environment::{Environment, port_map};
 use crate::services::address::{Addresses, NamespaceAddresses};
-use crate::services::registry::Registry;
-use crate::services::spec::Owner;
+use crate::services::registry::ServiceRegistry;
+use crate::services::spec::ServiceOwner;
 use crate::store::{HookKey, StoreError};
 
 /// How many bytes of each output stream of a script are kept.
@@ -40,9 +40,9 @@ const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 /// Background work of a hook. Dropping it cancels the work.
 #[derive(Debug)]
 #[must_use = "the work is cancelled when this is dropped"]
-pub struct Background(AbortHandle);
+pub struct BackgroundTask(AbortHandle);
 
-impl Drop for Background {
+impl Drop for BackgroundTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -128,7 +128,7 @@ impl AllocHandle {
     }
     /// The environment of the group, without task-specific variables.
     pub fn environment(&self) -> Environment {
-        task_env::of_group(&self.context, &self.shared.directory, &self.assigned()).unwrap_or_default()
+        task_env::for_group(&self.context, &self.shared.directory, &self.assigned()).unwrap_or_default()
     }
     /// Whether any task of the allocation has a process now.
     pub fn has_running_tasks(&self) -> bool {
@@ -140,21 +140,21 @@ impl AllocHandle {
     }
 
     /// Runs work until the result is dropped or the agent exits.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Background {
-        Background(self.context.runtime.tasks.spawn(TaskKind::Background, work).abort_handle())
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> BackgroundTask {
+        BackgroundTask(self.context.runtime.tasks.spawn(TaskKind::Background, work).abort_handle())
     }
 
     /// Records an event with a message on every task that is not dead.
     pub async fn emit(&self, kind: TaskEventKind, message: impl Into<String>) {
-        self.send(Message::Event(None, self.event(kind, message.into()))).await;
+        self.send(RunnerMessage::Event(None, self.new_event(kind, message.into()))).await;
     }
     /// Reports what the allocation is waiting for. Call it when the reason changes, not at each retry.
-    pub async fn waiting_for(&self, message: impl Into<String>) {
+    pub async fn report_waiting(&self, message: impl Into<String>) {
         self.emit(TaskEventKind::Setup, message).await;
     }
     /// Restarts all running tasks.
     pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {
-        self.send(Message::HookRestart(None, reason.into(), kind.into())).await;
+        self.send(RunnerMessage::HookRestart(None, reason.into(), kind.into())).await;
     }
 
     /// Makes a volume of the group available to the tasks' `volume_mount` blocks, by its name in the job.
@@ -176,30 +176,30 @@ impl AllocHandle {
     }
 
     /// Records an event on a task, or on all, without waiting. It is dropped if the runner's inbox is full.
-    pub(crate) fn try_emit(&self, task: Owner, kind: TaskEventKind, message: String) {
-        drop(self.shared.runner.try_send(Message::Event(task, self.event(kind, message))));
+    pub(crate) fn try_emit(&self, task: ServiceOwner, kind: TaskEventKind, message: String) {
+        drop(self.shared.runner.try_send(RunnerMessage::Event(task, self.new_event(kind, message))));
     }
     /// The allocation's services and checks, locked.
-    pub(crate) fn services(&self) -> MutexGuard<'_, Registry> {
+    pub(crate) fn services(&self) -> MutexGuard<'_, ServiceRegistry> {
         self.shared.services()
     }
     /// Wakes the runner to report the services. A runner whose inbox is full is about to do so anyway.
     pub(crate) fn services_changed(&self) {
-        drop(self.shared.runner.try_send(Message::ServicesChanged));
+        drop(self.shared.runner.try_send(RunnerMessage::ServicesChanged));
     }
     /// The addresses and ports of a task, or of the group.
-    pub(crate) fn addresses(&self, owner: &Owner) -> Addresses {
+    pub(crate) fn addresses(&self, owner: &ServiceOwner) -> Addresses {
         let assigned = self.assigned();
-        let namespace_addresses = |attached: Option<Arc<Attachment>>| {
-            let attachment = attached.filter(|attached| attached.namespace.is_some())?;
+        let namespace_addresses = |current: Option<Arc<Attachment>>| {
+            let attachment = current.filter(|current| current.namespace.is_some())?;
             Some(NamespaceAddresses { v4: attachment.address.clone(), v6: attachment.address6.clone() })
         };
         Addresses {
             resources: network::current_resources(&self.context, &assigned),
             task: owner.clone(),
-            alloc: namespace_addresses(network::current(&self.context, &assigned)),
+            alloc: namespace_addresses(network::current_attachment(&self.context, &assigned)),
             container: namespace_addresses(
-                owner.as_ref().and_then(|task| network::current_of_container(&self.context, &assigned, task)),
+                owner.as_ref().and_then(|task| network::current_container_attachment(&self.context, &assigned, task)),
             ),
             port_map: owner.as_ref().map(|task| port_map(&self.task(task).driver_config())).unwrap_or_default(),
         }
@@ -215,11 +215,11 @@ impl AllocHandle {
         self.context.pool.run(move || store.put_hook_state(&key, &state)).await.unwrap_or(Err(StoreError::ShuttingDown))
     }
 
-    fn event(&self, kind: TaskEventKind, message: String) -> TaskEvent {
-        TaskEvent::new(kind, self.context.runtime.clock.now()).with(detail::MESSAGE, message)
+    fn new_event(&self, kind: TaskEventKind, message: String) -> TaskEvent {
+        TaskEvent::new(kind, self.context.runtime.clock.now()).with_detail(detail::MESSAGE, message)
     }
 
-    async fn send(&self, message: Message) {
+    async fn send(&self, message: RunnerMessage) {
         // The runner is gone only when the allocation is terminal, and then there is nothing left to act on.
         drop(self.shared.runner.send(message).await);
     }
@@ -255,11 +255,11 @@ impl TaskHandle {
     }
     /// The task's `user`, interpolated.
     pub fn user(&self) -> Option<String> {
-        task_env::user(&self.alloc.context, &self.alloc.shared, &self.name)
+        task_env::task_user(&self.alloc.context, &self.alloc.shared, &self.name)
     }
     /// The task's environment, including what hooks have set. Its paths are those that the task sees.
     pub fn environment(&self) -> Environment {
-        task_env::of_task(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
+        task_env::for_task(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
     }
     /// The task's environment without what hooks have set.
     pub fn base_environment(&self) -> Environment {
@@ -272,13 +272,13 @@ impl TaskHandle {
         data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook, variables);
     }
     /// Sets a variable that holds a token. The task's `env` may refer to it or override it. It is not persisted.
-    pub fn provide_variable(&self, name: &str, value: &str) {
+    pub fn set_credential_variable(&self, name: &str, value: &str) {
         let mut data = self.alloc.shared.hook_data();
         data.credentials.entry(self.name.clone()).or_default().variables.insert(name.to_owned(), value.to_owned());
     }
 
     /// Sets the values of the references `${secret.NAME.KEY}`. They are not persisted.
-    pub fn provide_secrets(&self, secrets: SecretMap) {
+    pub fn set_secrets(&self, secrets: SecretMap) {
         self.alloc.shared.hook_data().credentials.entry(self.name.clone()).or_default().secrets = secrets;
     }
 
@@ -299,7 +299,7 @@ impl TaskHandle {
 
     /// Records an event with a message.
     pub async fn emit(&self, kind: TaskEventKind, message: impl Into<String>) {
-        self.emit_event(self.alloc.event(kind, self.alloc.shared.redact(&self.name, message.into()))).await;
+        self.emit_event(self.alloc.new_event(kind, self.alloc.shared.redact(&self.name, message.into()))).await;
     }
 
     /// Records an event with a message without waiting. It is dropped if the runner's inbox is full.
@@ -308,24 +308,24 @@ impl TaskHandle {
     }
     /// Records an event.
     pub async fn emit_event(&self, event: TaskEvent) {
-        self.alloc.send(Message::Event(Some(self.name.clone()), event)).await;
+        self.alloc.send(RunnerMessage::Event(Some(self.name.clone()), event)).await;
     }
     /// Records a message of the task's driver. It is dropped if the runner's inbox is full.
-    pub fn emit_driver_message(&self, notice: DriverEvent) {
-        drop(self.alloc.shared.runner.try_send(Message::DriverEvent(self.name.clone(), notice)));
+    pub fn emit_driver_message(&self, event: DriverEvent) {
+        drop(self.alloc.shared.runner.try_send(RunnerMessage::DriverEvent(self.name.clone(), event)));
     }
     /// Restarts the task if it is running. Returns without waiting for the restart.
     pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {
-        self.alloc.send(Message::HookRestart(Some(self.name.clone()), reason.into(), kind.into())).await;
+        self.alloc.send(RunnerMessage::HookRestart(Some(self.name.clone()), reason.into(), kind.into())).await;
     }
     /// Stops the task permanently and marks it as failed.
     pub async fn kill(&self, reason: impl Into<String>) {
-        self.alloc.send(Message::HookKill(self.name.clone(), reason.into())).await;
+        self.alloc.send(RunnerMessage::HookKill(self.name.clone(), reason.into())).await;
     }
     /// Sends a signal, such as `SIGHUP`, to the task's process and records a `Signaling` event.
     pub async fn signal(&self, signal: &str) -> Result<(), RequestError> {
         let (reply, result) = oneshot::channel();
-        self.alloc.send(Message::Signal(Some(self.name.clone()), signal.to_owned(), reply)).await;
+        self.alloc.send(RunnerMessage::Signal(Some(self.name.clone()), signal.to_owned(), reply)).await;
         result.await.unwrap_or(Err(RequestError::NotRunning))
     }
 
@@ -347,7 +347,7 @@ impl TaskHandle {
         let process = self.process().ok_or(ScriptError::NotRunning)?;
         let request = task_env::exec_request(&self.alloc.context, &self.alloc.shared, &self.name, argv);
         let request = request.ok_or(ScriptError::NotRunning)?;
-        let run = async { Ok(collect(process.exec(request).await?).await) };
+        let run = async { Ok(collect_output(process.exec(request).await?).await) };
         tokio::time::timeout(timeout, run).await.unwrap_or(Err(ScriptError::Timeout(timeout)))
     }
 
@@ -366,11 +366,11 @@ impl TaskHandle {
 }
 
 /// Waits for a command to exit, and returns the start of its output.
-async fn collect(session: ExecSession) -> ScriptOutput {
+async fn collect_output(session: ExecSession) -> ScriptOutput {
     let ExecSession { stdin, stdout, stderr, control } = session;
     drop(stdin);
-    let (mut output, mut errors) = (Vec::new(), Vec::new());
-    let read = async { tokio::join!(read_start(stdout, &mut output), read_start(stderr, &mut errors)) };
+    let (mut output, mut stderr_output) = (Vec::new(), Vec::new());
+    let read = async { tokio::join!(read_prefix(stdout, &mut output), read_prefix(stderr, &mut stderr_output)) };
     let exited = async {
         control.wait().await;
         tokio::time::sleep(OUTPUT_GRACE).await;
@@ -379,12 +379,12 @@ async fn collect(session: ExecSession) -> ScriptOutput {
         _ = read => {}
         () = exited => {}
     }
-    output.append(&mut errors);
+    output.append(&mut stderr_output);
     ScriptOutput { exit_code: control.wait().await.exit_code, output: String::from_utf8_lossy(&output).into_owned() }
 }
 
 /// Keeps the start of a stream and discards the rest, so that the writer never blocks. A read error ends the stream.
-async fn read_start(mut stream: Output, start: &mut Vec<u8>) {
-    drop((&mut stream).take(MAX_SCRIPT_OUTPUT).read_to_end(start).await);
+async fn read_prefix(mut stream: ExecOutput, prefix: &mut Vec<u8>) {
+    drop((&mut stream).take(MAX_SCRIPT_OUTPUT).read_to_end(prefix).await);
     drop(tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
 }

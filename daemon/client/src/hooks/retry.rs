@@ -11,28 +11,28 @@ use crate::hooks::TaskHandle;
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// A failure that is shorter than this, as during an election, is not reported.
-const QUIET_TIME: Duration = Duration::from_secs(1);
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// The state of one series of retries.
-pub(crate) struct Retry {
+pub(crate) struct HookRetry {
     /// Created at the first failure, when the task handle provides the source of jitter.
     backoff: Option<Backoff>,
-    started: Instant,
-    reported: String,
+    started_at: Instant,
+    reported_reason: String,
 }
 
-impl Retry {
+impl HookRetry {
     pub fn new() -> Self {
-        Self { backoff: None, started: Instant::now(), reported: String::new() }
+        Self { backoff: None, started_at: Instant::now(), reported_reason: String::new() }
     }
 
     /// Waits before the next attempt. Each distinct reason is reported once.
-    pub async fn pause(&mut self, task: &TaskHandle, reason: String) {
-        if reason != self.reported && self.started.elapsed() >= QUIET_TIME {
+    pub async fn back_off(&mut self, task: &TaskHandle, reason: String) {
+        if reason != self.reported_reason && self.started_at.elapsed() >= REPORT_DELAY {
             task.emit(TaskEventKind::HookMessage, format!("{reason}; retrying")).await;
-            self.reported = reason;
+            self.reported_reason = reason;
         }
-        let new = || Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&task.alloc().runtime().seeds, 0.5);
-        self.backoff.get_or_insert_with(new).sleep().await;
+        let new_backoff = || Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&task.alloc().runtime().seeds, 0.5);
+        self.backoff.get_or_insert_with(new_backoff).sleep().await;
     }
 }

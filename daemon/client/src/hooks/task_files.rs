@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::environment::Environment;
 use crate::hooks::TaskHandle;
-use crate::hooks::files::{self, Output, Permissions, Replace, Sandbox, normalize};
+use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, normalize};
 
 /// The size of the file system of a `private` directory.
 pub(crate) const PRIVATE_MB: i64 = 4;
@@ -21,27 +21,27 @@ const AGENT_ONLY: Permissions = Permissions { mode: 0o600, uid: None, gid: None 
 /// The task's environment with its directories as the host sees them, for the paths in its blocks.
 pub(crate) fn host_environment(task: &TaskHandle) -> Environment {
     let directory = task.directory();
-    let on_host = [
-        ("NOMAD_ALLOC_DIR", task.alloc().directory().shared()),
+    let host_paths = [
+        ("NOMAD_ALLOC_DIR", task.alloc().directory().shared_dir()),
         ("NOMAD_TASK_DIR", directory.local),
         ("NOMAD_SECRETS_DIR", directory.secrets),
     ];
     let mut environment = task.environment();
     environment
-        .extend(&on_host.into_iter().map(|(name, path)| (name.to_owned(), path.display().to_string())).collect());
+        .extend(&host_paths.into_iter().map(|(name, path)| (name.to_owned(), path.display().to_string())).collect());
     environment
 }
 
 /// Relative paths start at the task's directory and stay beneath the allocation's.
 pub(crate) fn allocation_sandbox(task: &TaskHandle) -> Sandbox {
     let alloc_dir = task.alloc().directory().root().to_owned();
-    Sandbox { alloc_dir, task_dir: task.directory().root, reads_anywhere: false }
+    Sandbox { alloc_dir, task_dir: task.directory().root, unconfined_reads: false }
 }
 
 /// Paths stay beneath the task's directory, so that a link cannot lead to the secrets of another task.
 fn task_sandbox(task: &TaskHandle) -> Sandbox {
     let root = task.directory().root;
-    Sandbox { alloc_dir: root.clone(), task_dir: root, reads_anywhere: false }
+    Sandbox { alloc_dir: root.clone(), task_dir: root, unconfined_reads: false }
 }
 
 /// Writes a file beneath the task's directory.
@@ -52,18 +52,18 @@ pub(crate) async fn write(
     permissions: Permissions,
 ) -> io::Result<()> {
     let sandbox = task_sandbox(task);
-    let path = sandbox.relative(path).ok_or_else(|| io::Error::other("the path leaves the task's directory"))?;
+    let path = sandbox.relative_path(path).ok_or_else(|| io::Error::other("the path leaves the task's directory"))?;
     let host_path = normalize(&sandbox.task_dir.join(&path));
-    let is_bound = task.bind_sources().iter().any(|source| normalize(source) == host_path);
-    let replace = if is_bound { Replace::InPlace } else { Replace::ByRename };
-    let (output, random) = (Output { path, content, permissions, replace }, task.alloc().runtime().seeds.seed());
+    let is_bind_mounted = task.bind_sources().iter().any(|source| normalize(source) == host_path);
+    let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
+    let (output, random) = (OutputFile { path, content, permissions, replace }, task.alloc().runtime().seeds.seed());
     task.alloc().pool().run(move || files::write(&sandbox, &output, random)).await.map_err(shutting_down)?.map(drop)
 }
 
 /// Writes a token that the task can read and the other users of the host cannot.
 pub(crate) async fn write_token(task: &TaskHandle, path: &Path, token: &str) -> io::Result<()> {
     let driver = task.definition().driver;
-    let is_container = nomadd_driver::docker::NAMES.contains(&driver.as_str());
+    let is_container = nomadd_driver::docker::DRIVER_NAMES.contains(&driver.as_str());
     let is_isolated = matches!(driver.as_str(), "exec" | "java");
     // Other users cannot enter a container's directory or a `secrets` directory, and the task's user may not be known
     // yet.
@@ -82,8 +82,8 @@ pub(crate) async fn user_ids(task: &TaskHandle, user: Option<String>) -> io::Res
     let Some(user) = user.filter(|user| !user.is_empty() && rustix::process::geteuid().is_root()) else {
         return Ok(None);
     };
-    let found = task.alloc().pool().run(move || users::lookup(&user)).await.map_err(shutting_down)?;
-    found.map(|user| Some((user.uid, user.gid))).map_err(|error| io::Error::other(error.to_string()))
+    let account = task.alloc().pool().run(move || users::lookup(&user)).await.map_err(shutting_down)?;
+    account.map(|user| Some((user.uid, user.gid))).map_err(|error| io::Error::other(error.to_string()))
 }
 
 /// Saves a secret for the next agent. A failure is only logged, because that agent can fetch the secret again.

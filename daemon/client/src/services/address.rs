@@ -34,7 +34,7 @@ pub struct Addresses {
 pub enum AddressError {
     /// The port is neither a label nor a number.
     #[error("port {0:?} is neither a port label of the network block nor a number up to 65535")]
-    Port(String),
+    InvalidPort(String),
     /// The allocation has no address of its own.
     #[error(
         "address_mode {0:?} needs such an address in the group's own network; set the network's mode to \"bridge\""
@@ -42,7 +42,7 @@ pub enum AddressError {
     NoAllocAddress(String),
     /// The mode is not known.
     #[error("address_mode {0:?} is not one of auto, host, alloc, alloc_ipv6 and driver")]
-    Mode(String),
+    UnknownMode(String),
 }
 
 /// A port of a `network` block.
@@ -56,34 +56,35 @@ impl Addresses {
     /// The address and port to advertise or to check. `address` is the service's own, which only the mode `auto` uses.
     pub fn resolve(&self, mode: &str, address: &str, label: &str) -> Result<(String, u16), AddressError> {
         let port = self.port(label);
-        let invalid = || AddressError::Port(label.to_owned());
-        let number = |labelled: Option<i64>| match labelled {
-            Some(number) => u16::try_from(number).map_err(|_| invalid()),
+        let invalid = || AddressError::InvalidPort(label.to_owned());
+        let port_number = |labelled: Option<i64>| match labelled {
+            Some(port_number) => u16::try_from(port_number).map_err(|_| invalid()),
             None if label.is_empty() => Ok(0),
             None => label.parse().map_err(|_| invalid()),
         };
-        let outside = port.as_ref().map(|port| port.host);
-        let inside = port.as_ref().map(|port| if port.to > 0 { port.to } else { port.host });
-        let on_host = || Ok((self.host_ip(port.as_ref(), label).to_owned(), number(outside)?));
+        let host_port = port.as_ref().map(|port| port.host);
+        let inner_port = port.as_ref().map(|port| if port.to > 0 { port.to } else { port.host });
+        let host_address = || Ok((self.host_ip(port.as_ref(), label).to_owned(), port_number(host_port)?));
         match mode {
-            "" | "auto" if !address.is_empty() => Ok((address.to_owned(), number(outside)?)),
-            "" | "auto" | "host" => on_host(),
+            "" | "auto" if !address.is_empty() => Ok((address.to_owned(), port_number(host_port)?)),
+            "" | "auto" | "host" => host_address(),
             "alloc" | "alloc_ipv6" => {
                 let ip = self
                     .alloc
                     .as_ref()
                     .map(|namespace| if mode == "alloc" { namespace.preferred() } else { &namespace.v6 });
                 let ip = ip.filter(|ip| !ip.is_empty()).ok_or_else(|| AddressError::NoAllocAddress(mode.to_owned()))?;
-                Ok((ip.to_owned(), number(inside)?))
+                Ok((ip.to_owned(), port_number(inner_port)?))
             }
             "driver" => match self.container.as_ref().or(self.alloc.as_ref()) {
-                Some(namespace) => {
-                    Ok((namespace.preferred().to_owned(), number(self.port_map.get(label).copied().or(inside))?))
-                }
+                Some(namespace) => Ok((
+                    namespace.preferred().to_owned(),
+                    port_number(self.port_map.get(label).copied().or(inner_port))?,
+                )),
                 // A task in the host's network has the host's address.
-                None => on_host(),
+                None => host_address(),
             },
-            _ => Err(AddressError::Mode(mode.to_owned())),
+            _ => Err(AddressError::UnknownMode(mode.to_owned())),
         }
     }
 
@@ -123,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    fn on_host() -> Addresses {
+    fn host_network_addresses() -> Addresses {
         let mut resources = AllocatedResources::default();
         let port = PortMapping { host_ip: "10.0.0.1".into(), label: "http".into(), to: 80, value: 2080 };
         resources.shared.ports = [port].into_iter().collect();
@@ -133,7 +134,7 @@ mod tests {
     #[test]
     fn each_address_mode_picks_its_address_and_port() {
         let alloc = Some(NamespaceAddresses { v4: "172.26.64.2".into(), v6: "fd00::2".into() });
-        let bridged = Addresses { alloc, ..on_host() };
+        let bridged = Addresses { alloc, ..host_network_addresses() };
         for (mode, address, label, expected) in [
             ("auto", "", "http", ("10.0.0.1", 2080)),
             ("auto", "example.org", "http", ("example.org", 2080)),
@@ -150,13 +151,19 @@ mod tests {
                 "{mode} {label}"
             );
         }
-        assert_eq!(on_host().resolve("driver", "", "http"), Ok(("10.0.0.1".to_owned(), 2080)));
+        assert_eq!(host_network_addresses().resolve("driver", "", "http"), Ok(("10.0.0.1".to_owned(), 2080)));
     }
 
     #[test]
     fn an_unknown_port_or_a_missing_network_is_an_error() {
-        assert_eq!(on_host().resolve("host", "", "web"), Err(AddressError::Port("web".into())));
-        assert_eq!(on_host().resolve("host", "", "70000"), Err(AddressError::Port("70000".into())));
-        assert_eq!(on_host().resolve("alloc", "", "http"), Err(AddressError::NoAllocAddress("alloc".into())));
+        assert_eq!(host_network_addresses().resolve("host", "", "web"), Err(AddressError::InvalidPort("web".into())));
+        assert_eq!(
+            host_network_addresses().resolve("host", "", "70000"),
+            Err(AddressError::InvalidPort("70000".into()))
+        );
+        assert_eq!(
+            host_network_addresses().resolve("alloc", "", "http"),
+            Err(AddressError::NoAllocAddress("alloc".into()))
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_discovery::upstream::{AgentCheck, AgentService, CheckTarget, Consul, Desired, Registrar};
+use nomadd_discovery::upstream::{AgentCheck, AgentService, CheckTarget, Consul, DesiredServices, Registrar};
 use nomadd_model::{InstanceCheck, Provider, Redacted, TaskEventKind, Text};
 use tokio::time::{Instant, timeout};
 
@@ -19,40 +19,40 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Syncs Consul after each change of a service, and at intervals.
-pub async fn sync(inner: Arc<Inner>, consul: Consul) {
+pub async fn sync_loop(inner: Arc<Inner>, consul: Consul) {
     let mut registrar = Registrar::new(consul, inner.context.identity.id);
-    let (mut repair_at, mut outage) = (Instant::now(), String::new());
-    let mut refusals = BTreeMap::<Text, String>::new();
+    let (mut repair_at, mut last_error) = (Instant::now(), String::new());
+    let mut rejections = BTreeMap::<Text, String>::new();
     loop {
-        let desired = desired(&inner);
-        let round = async {
+        let desired = desired_services(&inner);
+        let attempt = async {
             if repair_at <= Instant::now() {
-                registrar.repair().await?;
+                registrar.refresh().await?;
                 repair_at = Instant::now() + REPAIR_INTERVAL;
             }
             registrar.sync(&desired).await
         };
-        match round.await {
-            Ok(refused) => {
-                if !std::mem::take(&mut outage).is_empty() {
+        match attempt.await {
+            Ok(rejected) => {
+                if !std::mem::take(&mut last_error).is_empty() {
                     tracing::info!("services are registered with Consul again");
                 }
-                let before = std::mem::take(&mut refusals);
-                for (AgentService { instance, .. }, error) in refused {
+                let previous = std::mem::take(&mut rejections);
+                for (AgentService { instance, .. }, error) in rejected {
                     let message = format!("Service {:?} is not registered in Consul: {error}", instance.name.as_str());
-                    if before.get(&instance.id) != Some(&message)
-                        && let Ok(shared) = inner.shared(instance.alloc_id)
+                    if previous.get(&instance.id) != Some(&message)
+                        && let Ok(shared) = inner.shared_alloc(instance.alloc_id)
                     {
                         let alloc = AllocHandle::new(&inner.context, &shared, "consul");
                         alloc.try_emit(None, TaskEventKind::HookFailed, message.clone());
                     }
-                    refusals.insert(instance.id.clone(), message);
+                    rejections.insert(instance.id.clone(), message);
                 }
                 let wait = repair_at.saturating_duration_since(Instant::now());
                 drop(timeout(wait, inner.context.services_changed.notified()).await);
             }
             Err(error) => {
-                if std::mem::replace(&mut outage, error.to_string()) != outage {
+                if std::mem::replace(&mut last_error, error.to_string()) != last_error {
                     tracing::warn!(%error, "cannot register services with Consul; retrying, and tasks keep running");
                 }
                 repair_at = Instant::now();
@@ -62,14 +62,14 @@ pub async fn sync(inner: Arc<Inner>, consul: Consul) {
     }
 }
 
-fn desired(inner: &Inner) -> Desired {
-    let mut desired = Desired::default();
-    let allocations: Vec<_> = inner.lock().values().cloned().collect();
+fn desired_services(inner: &Inner) -> DesiredServices {
+    let mut desired = DesiredServices::default();
+    let allocations: Vec<_> = inner.lock_allocations().values().cloned().collect();
     for shared in allocations {
         let is_adoption_finished = shared.is_adoption_finished();
         let registry = shared.services();
         let Some(instances) = registry.instances().filter(|_| is_adoption_finished) else {
-            desired.unknown.insert(shared.id);
+            desired.restoring.insert(shared.id);
             continue;
         };
         let services = registry.specs().zip(instances).filter(|(spec, _)| spec.instance.provider == Provider::Consul);
@@ -103,7 +103,7 @@ fn agent_check(spec: &CheckSpec, state: &InstanceCheck) -> AgentCheck {
             let target = CheckTarget::Grpc { address: format!("{endpoint}/{service}"), use_tls: tls.is_some() };
             (target, tls.clone().unwrap_or_default())
         }
-        Probe::Script { .. } => (CheckTarget::Reported, Tls::default()),
+        Probe::Script { .. } => (CheckTarget::Ttl, Tls::default()),
     };
     AgentCheck {
         id: spec.id.clone(),

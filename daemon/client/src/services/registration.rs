@@ -7,20 +7,20 @@ use nomadd_model::TaskEventKind;
 
 use crate::checks::runner;
 use crate::checks::spec::CheckSpec;
-use crate::hooks::handle::{AllocHandle, Background};
+use crate::hooks::handle::{AllocHandle, BackgroundTask};
 use crate::services::registry::RegistrationOrigin;
-use crate::services::spec::{self, Owner, ServiceError, ServiceSpec, Workload};
+use crate::services::spec::{self, ServiceError, ServiceOwner, ServiceSpec, Workload};
 
 /// The registration of an owner's services. Dropping it stops the checks and leaves the services registered.
 #[derive(Debug)]
 pub struct Registration {
-    owner: Owner,
-    checks: BTreeMap<String, (Arc<CheckSpec>, Background)>,
+    owner: ServiceOwner,
+    checks: BTreeMap<String, (Arc<CheckSpec>, BackgroundTask)>,
 }
 
 impl Registration {
     /// Creates an empty registration.
-    pub fn new(owner: Owner) -> Self {
+    pub fn new(owner: ServiceOwner) -> Self {
         Self { owner, checks: BTreeMap::new() }
     }
 
@@ -36,14 +36,14 @@ impl Registration {
         for error in errors {
             alloc.try_emit(self.owner.clone(), TaskEventKind::HookFailed, format!("Not registered: {error}"));
         }
-        if spec::blocks(&alloc.assigned(), &self.owner).is_empty() {
+        if spec::service_blocks(&alloc.assigned(), &self.owner).is_empty() {
             return self.deregister(alloc);
         }
         let specs: Vec<CheckSpec> = services.iter().flat_map(|service| service.checks.clone()).collect();
         alloc.services().register(&self.owner, job_version, services, registration_origin);
-        let mut before = std::mem::take(&mut self.checks);
+        let mut previous = std::mem::take(&mut self.checks);
         for spec in specs {
-            let running = before.remove(&spec.id).filter(|(running, _)| **running == spec).unwrap_or_else(|| {
+            let running = previous.remove(&spec.id).filter(|(running, _)| **running == spec).unwrap_or_else(|| {
                 let spec = Arc::new(spec);
                 let work = runner::run(alloc.clone(), self.owner.clone(), Arc::clone(&spec));
                 (spec, alloc.spawn(work))
@@ -64,7 +64,7 @@ impl Registration {
     fn resolve(&self, alloc: &AllocHandle) -> (u64, Vec<ServiceSpec>, Vec<ServiceError>) {
         let assigned = alloc.assigned();
         let job_version = assigned.allocation.job_version;
-        if spec::blocks(&assigned, &self.owner).is_empty() {
+        if spec::service_blocks(&assigned, &self.owner).is_empty() {
             return (job_version, Vec::new(), Vec::new());
         }
         let environment =

@@ -11,7 +11,7 @@ use nomadd_model::{
 };
 
 use crate::checks::spec::{CheckResult, CheckSpec, OnUpdate};
-use crate::services::spec::{Owner, ServiceSpec};
+use crate::services::spec::{ServiceOwner, ServiceSpec};
 
 api_struct! {
     /// The checks of an allocation as they are saved, so that a restart of the agent does not change their health.
@@ -40,31 +40,31 @@ pub enum RegistrationOrigin {
 }
 
 #[derive(Debug)]
-struct Registered {
+struct OwnerServices {
     job_version: u64,
     services: Vec<ServiceSpec>,
 }
 
 #[derive(Debug, Default)]
-struct Check {
+struct CheckEntry {
     saved: SavedCheck,
     latest: Option<(CheckResult, Time)>,
 }
 
 /// The services and checks of an allocation.
 #[derive(Debug, Default)]
-pub struct Registry {
-    owners: BTreeMap<Owner, Registered>,
-    checks: BTreeMap<String, Check>,
+pub struct ServiceRegistry {
+    owners: BTreeMap<ServiceOwner, OwnerServices>,
+    checks: BTreeMap<String, CheckEntry>,
     never_passed: BTreeSet<String>,
     /// The states that an earlier agent saved, until their checks are registered again.
     restored: BTreeMap<String, SavedCheck>,
     /// Owners whose services the servers still have, and which have not registered with this agent yet.
-    restoring: BTreeSet<Owner>,
+    restoring: BTreeSet<ServiceOwner>,
     revision: u64,
 }
 
-impl Registry {
+impl ServiceRegistry {
     /// Increases with each change that must be reported or persisted.
     pub fn revision(&self) -> u64 {
         self.revision
@@ -72,14 +72,14 @@ impl Registry {
 
     /// Loads the state that an earlier agent saved. Nothing is reported until each of `owners` is registered or
     /// removed.
-    pub fn restore(&mut self, saved: SavedChecks, owners: Vec<Owner>) {
+    pub fn restore(&mut self, saved: SavedChecks, owners: Vec<ServiceOwner>) {
         (self.restored, self.never_passed) = (saved.states, saved.never_passed.into_iter().collect());
         self.restoring = owners.into_iter().collect();
         self.revision += 1;
     }
 
     /// The state to persist; `None` while services are being restored.
-    pub fn saved(&self) -> Option<SavedChecks> {
+    pub fn to_saved(&self) -> Option<SavedChecks> {
         self.restoring.is_empty().then(|| SavedChecks {
             states: self.checks.iter().map(|(id, check)| (id.clone(), check.saved.clone())).collect(),
             never_passed: self.never_passed.iter().cloned().collect(),
@@ -89,30 +89,31 @@ impl Registry {
     /// Replaces the services of an owner in one step. A check that stays keeps its state.
     pub fn register(
         &mut self,
-        owner: &Owner,
+        owner: &ServiceOwner,
         job_version: u64,
         services: Vec<ServiceSpec>,
         registration_origin: RegistrationOrigin,
     ) {
-        let mut before = self.take_checks(owner);
+        let mut previous = self.take_checks(owner);
         for spec in services.iter().flat_map(|service| &service.checks) {
             let restored =
                 self.restored.remove(&spec.id).filter(|_| registration_origin == RegistrationOrigin::Adopted);
-            let known = before.remove(&spec.id).or(restored.map(|saved| Check { saved, latest: None }));
-            if known.is_none() && registration_origin == RegistrationOrigin::Adopted {
+            let existing = previous.remove(&spec.id).or(restored.map(|saved| CheckEntry { saved, latest: None }));
+            if existing.is_none() && registration_origin == RegistrationOrigin::Adopted {
                 // The task was started by a release that ran no checks, and an upgrade must not restart it.
                 self.never_passed.insert(spec.id.clone());
             }
-            let initial = || Check { saved: SavedCheck { state: spec.initial, output: Text::default() }, latest: None };
-            self.checks.insert(spec.id.clone(), known.unwrap_or_else(initial));
+            let initial =
+                || CheckEntry { saved: SavedCheck { state: spec.initial, output: Text::default() }, latest: None };
+            self.checks.insert(spec.id.clone(), existing.unwrap_or_else(initial));
         }
-        self.owners.insert(owner.clone(), Registered { job_version, services });
+        self.owners.insert(owner.clone(), OwnerServices { job_version, services });
         self.restoring.remove(owner);
         self.revision += 1;
     }
 
     /// Removes the services of an owner, and returns whether that changed anything.
-    pub fn deregister(&mut self, owner: &Owner) -> bool {
+    pub fn deregister(&mut self, owner: &ServiceOwner) -> bool {
         let changed = self.restoring.remove(owner) | self.owners.contains_key(owner);
         self.take_checks(owner);
         self.revision += u64::from(changed);
@@ -120,11 +121,11 @@ impl Registry {
     }
 
     /// Stops waiting for an owner that has nothing to restore.
-    pub fn skip_restore(&mut self, owner: &Owner) {
+    pub fn skip_restore(&mut self, owner: &ServiceOwner) {
         self.revision += u64::from(self.restoring.remove(owner));
     }
 
-    fn take_checks(&mut self, owner: &Owner) -> BTreeMap<String, Check> {
+    fn take_checks(&mut self, owner: &ServiceOwner) -> BTreeMap<String, CheckEntry> {
         let services = self.owners.remove(owner).into_iter().flat_map(|registered| registered.services);
         services.flat_map(|service| service.checks).filter_map(|spec| self.checks.remove_entry(&spec.id)).collect()
     }
@@ -164,7 +165,7 @@ impl Registry {
     pub fn instances(&self) -> Option<Vec<ServiceInstance>> {
         let check = |spec: &CheckSpec| {
             let SavedCheck { state, output } =
-                self.checks.get(&spec.id).map(|own| own.saved.clone()).unwrap_or_default();
+                self.checks.get(&spec.id).map(|entry| entry.saved.clone()).unwrap_or_default();
             let (name, kind) = (spec.name.as_str().into(), spec.probe.kind().into());
             InstanceCheck { name, kind, state: state.unwrap_or(CheckState::Critical), output }
         };
@@ -177,7 +178,7 @@ impl Registry {
 
     /// The services of an owner whose checks keep the allocation from being healthy; `None` until that version of the job is
     /// registered.
-    pub fn unhealthy(&self, owner: &Owner, job_version: u64) -> Option<Vec<String>> {
+    pub fn unhealthy_services(&self, owner: &ServiceOwner, job_version: u64) -> Option<Vec<String>> {
         let registered = self.owners.get(owner).filter(|registered| registered.job_version == job_version)?;
         let is_healthy = |spec: &CheckSpec| match (self.state(&spec.id), spec.on_update) {
             (Some(CheckState::Passing), _) | (Some(CheckState::Warning), OnUpdate::IgnoreWarnings) => true,
@@ -189,14 +190,14 @@ impl Registry {
     }
 
     /// The latest result of each check by its ID.
-    pub fn statuses(&self, allocation: &str) -> BTreeMap<String, AllocCheckStatus> {
+    pub fn statuses(&self, alloc_name: &str) -> BTreeMap<String, AllocCheckStatus> {
         let mut statuses = BTreeMap::new();
         for (owner, registered) in &self.owners {
             for service in &registered.services {
                 for spec in &service.checks {
                     let Some(check) = self.checks.get(&spec.id) else { continue };
                     let status = AllocCheckStatus {
-                        group: allocation.to_owned(),
+                        group: alloc_name.to_owned(),
                         service: service.instance.name.to_string(),
                         task: owner.as_ref().map(Text::to_string).unwrap_or_default(),
                         ..check.status(spec)
@@ -209,7 +210,7 @@ impl Registry {
     }
 }
 
-impl Check {
+impl CheckEntry {
     fn status(&self, spec: &CheckSpec) -> AllocCheckStatus {
         let status = match self.saved.state {
             None => "pending",
@@ -259,13 +260,13 @@ mod tests {
         vec![ServiceSpec { enable_tag_override: false, instance, checks: vec![check] }]
     }
 
-    fn record(registry: &mut Registry, state: CheckState, output: &str) -> bool {
+    fn record(registry: &mut ServiceRegistry, state: CheckState, output: &str) -> bool {
         registry.record("c", Some(state), CheckResult::new(state, output), Time(0))
     }
 
     #[test]
     fn only_a_change_of_state_is_reported() {
-        let mut registry = Registry::default();
+        let mut registry = ServiceRegistry::default();
         registry.register(&None, 0, service(OnUpdate::RequireHealthy), RegistrationOrigin::Started);
         assert!(record(&mut registry, CheckState::Critical, &"é".repeat(1000)));
         assert!(registry.instances().unwrap()[0].checks[0].output.len() <= MAX_REPORTED_CHECK_OUTPUT);
@@ -276,28 +277,28 @@ mod tests {
     }
 
     #[test]
-    fn on_update_says_which_states_count_as_healthy() {
+    fn on_update_determines_which_states_are_healthy() {
         let states = [None, Some(CheckState::Critical), Some(CheckState::Warning), Some(CheckState::Passing)];
         for (on_update, expected) in [
             (OnUpdate::RequireHealthy, [false, false, false, true]),
             (OnUpdate::IgnoreWarnings, [false, false, true, true]),
             (OnUpdate::Ignore, [false, true, true, true]),
         ] {
-            let mut registry = Registry::default();
+            let mut registry = ServiceRegistry::default();
             registry.register(&None, 3, service(on_update), RegistrationOrigin::Started);
             let healthy = states.map(|state| {
                 state.map(|state| record(&mut registry, state, ""));
-                registry.unhealthy(&None, 3).unwrap().is_empty()
+                registry.unhealthy_services(&None, 3).unwrap().is_empty()
             });
             assert_eq!(healthy, expected, "{on_update:?}");
-            assert_eq!(registry.unhealthy(&None, 4), None, "the new version is not registered yet");
+            assert_eq!(registry.unhealthy_services(&None, 4), None, "the new version is not registered yet");
         }
     }
 
     #[test]
-    fn an_adopted_check_without_saved_state_restarts_nothing_until_it_has_passed() {
+    fn adopted_check_without_saved_state_triggers_no_restart_until_it_passes() {
         let adopt = |saved| {
-            let mut registry = Registry::default();
+            let mut registry = ServiceRegistry::default();
             registry.restore(saved, vec![None]);
             assert_eq!(registry.instances(), None);
             registry.register(&None, 0, service(OnUpdate::RequireHealthy), RegistrationOrigin::Adopted);
@@ -306,11 +307,11 @@ mod tests {
         let mut upgraded = adopt(SavedChecks::default());
         record(&mut upgraded, CheckState::Critical, "refused");
         assert!(!upgraded.may_restart("c"));
-        let mut restarted = adopt(upgraded.saved().unwrap());
+        let mut restarted = adopt(upgraded.to_saved().unwrap());
         assert!(!restarted.may_restart("c"));
         record(&mut restarted, CheckState::Passing, "ok");
-        let again = adopt(restarted.saved().unwrap());
-        assert!(again.may_restart("c"));
-        assert_eq!(again.state("c"), Some(CheckState::Passing));
+        let restarted_again = adopt(restarted.to_saved().unwrap());
+        assert!(restarted_again.may_restart("c"));
+        assert_eq!(restarted_again.state("c"), Some(CheckState::Passing));
     }
 }

@@ -7,7 +7,7 @@ use nomadd_model::{Node, Provider, Service, ServiceCheck, ServiceExtras, Service
 use nomadd_rpc::AssignedAllocation;
 use sha2::{Digest as _, Sha256};
 
-use crate::allocation::assignment::{group_of, is_canary, task_of};
+use crate::allocation::assignment::{find_task, is_canary, job_and_group};
 use crate::checks::spec::{CheckSpec, Endpoint, HttpProbe, OnUpdate, Probe, RestartRule, Thresholds, Tls};
 use crate::environment::Environment;
 use crate::services::address::{AddressError, Addresses};
@@ -16,7 +16,7 @@ use crate::services::address::{AddressError, Addresses};
 const MIN_PERIOD: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// The owner of services: a task, or `None` for the group.
-pub type Owner = Option<Text>;
+pub type ServiceOwner = Option<Text>;
 
 /// A service, resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,13 +48,13 @@ pub enum ServiceError {
         /// The check's name.
         check: String,
         /// What is wrong with it.
-        problem: CheckProblem,
+        problem: CheckError,
     },
 }
 
 /// Why a check cannot run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CheckProblem {
+pub enum CheckError {
     /// It has no address.
     #[error(transparent)]
     Address(#[from] AddressError),
@@ -66,7 +66,7 @@ pub enum CheckProblem {
     NoTask,
     /// Its type is not known.
     #[error("the type {0:?} is not one of tcp, http, grpc and script")]
-    Kind(String),
+    UnknownType(String),
 }
 
 /// A group or task whose services are resolved.
@@ -76,7 +76,7 @@ pub struct Workload<'a> {
     /// The node.
     pub node: &'a Node,
     /// The task or the group.
-    pub owner: &'a Owner,
+    pub owner: &'a ServiceOwner,
     /// The environment for interpolation.
     pub environment: &'a Environment,
     /// Its addresses and ports.
@@ -84,19 +84,19 @@ pub struct Workload<'a> {
 }
 
 /// The `service` blocks of a task or of the group.
-pub fn blocks<'a>(assigned: &'a AssignedAllocation, owner: &Owner) -> &'a [Service] {
+pub fn service_blocks<'a>(assigned: &'a AssignedAllocation, owner: &ServiceOwner) -> &'a [Service] {
     let services = match owner {
-        Some(task) => task_of(assigned, task).map(|task| task.services.as_slice()),
-        None => group_of(assigned).map(|(_, group)| group.services.as_slice()),
+        Some(task) => find_task(assigned, task).map(|task| task.services.as_slice()),
+        None => job_and_group(assigned).map(|(_, group)| group.services.as_slice()),
     };
     services.unwrap_or_default()
 }
 
 /// The group and those of its tasks that have services.
-pub fn owners(assigned: &AssignedAllocation) -> Vec<Owner> {
-    let tasks = group_of(assigned).into_iter().flat_map(|(_, group)| &group.tasks);
-    let all = [None].into_iter().chain(tasks.map(|task| Some(task.name.clone())));
-    all.filter(|owner| !blocks(assigned, owner).is_empty()).collect()
+pub fn owners(assigned: &AssignedAllocation) -> Vec<ServiceOwner> {
+    let tasks = job_and_group(assigned).into_iter().flat_map(|(_, group)| &group.tasks);
+    let candidates = [None].into_iter().chain(tasks.map(|task| Some(task.name.clone())));
+    candidates.filter(|owner| !service_blocks(assigned, owner).is_empty()).collect()
 }
 
 impl Workload<'_> {
@@ -104,15 +104,15 @@ impl Workload<'_> {
     pub fn resolve(&self) -> (Vec<ServiceSpec>, Vec<ServiceError>) {
         let (mut services, mut errors) = (Vec::new(), Vec::new());
         let mut seen = BTreeMap::<Text, usize>::new();
-        for block in blocks(self.assigned, self.owner) {
-            let resolved = self.instance(block).and_then(|mut instance| {
+        for block in service_blocks(self.assigned, self.owner) {
+            let resolved = self.resolve_instance(block).and_then(|mut instance| {
                 // Services may share a name and a port and differ in their tags.
                 let count = seen.entry(instance.id.clone()).and_modify(|count| *count += 1).or_insert(1);
                 if *count > 1 {
                     instance.id = format!("{}-{count}", instance.id).into();
                 }
                 Ok(ServiceSpec {
-                    checks: self.checks(block, &instance)?,
+                    checks: self.resolve_checks(block, &instance)?,
                     instance,
                     enable_tag_override: block.enable_tag_override,
                 })
@@ -125,18 +125,18 @@ impl Workload<'_> {
         (services, errors)
     }
 
-    fn text(&self, text: &str) -> String {
+    fn interpolate(&self, text: &str) -> String {
         self.environment.interpolate(text)
     }
 
-    fn map(&self, map: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        map.iter().map(|(key, value)| (self.text(key), self.text(value))).collect()
+    fn interpolate_map(&self, map: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        map.iter().map(|(key, value)| (self.interpolate(key), self.interpolate(value))).collect()
     }
 
-    fn instance(&self, service: &Service) -> Result<ServiceInstance, ServiceError> {
+    fn resolve_instance(&self, service: &Service) -> Result<ServiceInstance, ServiceError> {
         let allocation = &self.assigned.allocation;
-        let (name, label) = (self.text(&service.name), self.text(&service.port_label));
-        let address = self.addresses.resolve(&service.address_mode, &self.text(&service.address), &label);
+        let (name, label) = (self.interpolate(&service.name), self.interpolate(&service.port_label));
+        let address = self.addresses.resolve(&service.address_mode, &self.interpolate(&service.address), &label);
         let (address, port) = address.map_err(|error| ServiceError::Address(name.clone(), error))?;
         if name.contains(char::is_control) || address.contains(char::is_control) {
             return Err(ServiceError::ControlCharacter(name));
@@ -145,8 +145,8 @@ impl Workload<'_> {
         let tags = if canary && !service.canary_tags.is_empty() { &service.canary_tags } else { &service.tags };
         let meta = if canary && !service.canary_meta.is_empty() { &service.canary_meta } else { &service.meta };
         let extras = ServiceExtras {
-            meta: self.map(meta),
-            tagged_addresses: self.map(&service.tagged_addresses),
+            meta: self.interpolate_map(meta),
+            tagged_addresses: self.interpolate_map(&service.tagged_addresses),
             weights: service.weights.clone().filter(|weights| (weights.passing, weights.warning) != (1, 1)),
         };
         let owner = self.owner.as_ref().map_or_else(|| format!("group-{}", allocation.task_group), Text::to_string);
@@ -161,7 +161,7 @@ impl Workload<'_> {
             datacenter: self.node.datacenter.clone(),
             address: address.into(),
             port,
-            tags: tags.iter().map(|tag| self.text(tag).into()).collect(),
+            tags: tags.iter().map(|tag| self.interpolate(tag).into()).collect(),
             extras: (extras != ServiceExtras::default()).then(|| Box::new(extras)),
             checks: Vec::new(),
             create_index: 0,
@@ -169,14 +169,14 @@ impl Workload<'_> {
         })
     }
 
-    fn checks(&self, service: &Service, instance: &ServiceInstance) -> Result<Vec<CheckSpec>, ServiceError> {
+    fn resolve_checks(&self, service: &Service, instance: &ServiceInstance) -> Result<Vec<CheckSpec>, ServiceError> {
         let mut seen = BTreeMap::<String, usize>::new();
         let check = |check: &ServiceCheck| {
-            let name = match self.text(&check.name) {
+            let name = match self.interpolate(&check.name) {
                 name if name.is_empty() => format!("service: {:?} check", instance.name.as_str()),
                 name => name,
             };
-            let probe = self.probe(service, check).map_err(|problem| ServiceError::Check {
+            let probe = self.resolve_probe(service, check).map_err(|problem| ServiceError::Check {
                 service: instance.name.to_string(),
                 check: name.clone(),
                 problem,
@@ -185,12 +185,12 @@ impl Workload<'_> {
             let identity = identity.join("\n");
             let count = seen.entry(identity.clone()).and_modify(|count| *count += 1).or_insert(1);
             let id = sha256_hex(&format!("{identity}\n{count}"));
-            Ok(self.check(service, check, instance.provider, (id, name), probe))
+            Ok(self.check_spec(service, check, instance.provider, (id, name), probe))
         };
         service.checks.iter().map(check).collect()
     }
 
-    fn check(
+    fn check_spec(
         &self,
         service: &Service,
         check: &ServiceCheck,
@@ -206,7 +206,7 @@ impl Workload<'_> {
             critical: count(check.failures_before_critical),
         };
         let restart = check.check_restart.as_ref().filter(|rule| rule.limit > 0);
-        let initial = self.text(&check.initial_status).parse().ok().filter(|_| provider == Provider::Consul);
+        let initial = self.interpolate(&check.initial_status).parse().ok().filter(|_| provider == Provider::Consul);
         CheckSpec {
             id,
             name,
@@ -216,7 +216,7 @@ impl Workload<'_> {
             timeout: check.timeout.to_std().max(MIN_PERIOD),
             initial,
             thresholds: if has_thresholds { thresholds } else { Thresholds::default() },
-            on_update: match first_set(&check.on_update, &service.on_update) {
+            on_update: match non_empty_or(&check.on_update, &service.on_update) {
                 "ignore" => OnUpdate::Ignore,
                 "ignore_warnings" => OnUpdate::IgnoreWarnings,
                 _ => OnUpdate::RequireHealthy,
@@ -229,59 +229,58 @@ impl Workload<'_> {
         }
     }
 
-    fn probe(&self, service: &Service, check: &ServiceCheck) -> Result<Probe, CheckProblem> {
-        let tls = Tls { server_name: self.text(&check.tls_server_name), skip_verify: check.tls_skip_verify };
-        match self.text(&check.kind).to_ascii_lowercase().as_str() {
-            "tcp" => Ok(Probe::Tcp(self.endpoint(service, check)?)),
+    fn resolve_probe(&self, service: &Service, check: &ServiceCheck) -> Result<Probe, CheckError> {
+        let tls = Tls { server_name: self.interpolate(&check.tls_server_name), skip_verify: check.tls_skip_verify };
+        match self.interpolate(&check.kind).to_ascii_lowercase().as_str() {
+            "tcp" => Ok(Probe::Tcp(self.resolve_endpoint(service, check)?)),
             "http" => {
-                let headers = check
-                    .header
-                    .iter()
-                    .flat_map(|(name, values)| values.iter().map(move |value| (self.text(name), self.text(value))));
+                let headers = check.header.iter().flat_map(|(name, values)| {
+                    values.iter().map(move |value| (self.interpolate(name), self.interpolate(value)))
+                });
                 Ok(Probe::Http(HttpProbe {
-                    endpoint: self.endpoint(service, check)?,
-                    https: self.text(&check.protocol).eq_ignore_ascii_case("https"),
+                    endpoint: self.resolve_endpoint(service, check)?,
+                    https: self.interpolate(&check.protocol).eq_ignore_ascii_case("https"),
                     tls,
-                    method: self.text(first_set(&check.method, "GET")),
-                    path: self.text(&check.path),
+                    method: self.interpolate(non_empty_or(&check.method, "GET")),
+                    path: self.interpolate(&check.path),
                     headers: headers.collect(),
                     body: check.body.clone(),
                 }))
             }
             "grpc" => Ok(Probe::Grpc {
-                endpoint: self.endpoint(service, check)?,
+                endpoint: self.resolve_endpoint(service, check)?,
                 tls: check.grpc_use_tls.then_some(tls),
-                service: self.text(&check.grpc_service),
+                service: self.interpolate(&check.grpc_service),
             }),
             "script" => {
                 let argv = [&check.command].into_iter().chain(&check.args);
-                let task = self.script_task(first_set(&check.task_name, &service.task_name));
-                Ok(Probe::Script { task: task.ok_or(CheckProblem::NoTask)?, argv: argv.cloned().collect() })
+                let task = self.script_task(non_empty_or(&check.task_name, &service.task_name));
+                Ok(Probe::Script { task: task.ok_or(CheckError::NoTask)?, argv: argv.cloned().collect() })
             }
-            other => Err(CheckProblem::Kind(other.to_owned())),
+            other => Err(CheckError::UnknownType(other.to_owned())),
         }
     }
 
     /// A check does not inherit the address mode of its service, only the service's address and port label.
-    fn endpoint(&self, service: &Service, check: &ServiceCheck) -> Result<Endpoint, CheckProblem> {
-        let label = self.text(first_set(&check.port_label, &service.port_label));
-        let (host, port) = self.addresses.resolve(&check.address_mode, &self.text(&service.address), &label)?;
+    fn resolve_endpoint(&self, service: &Service, check: &ServiceCheck) -> Result<Endpoint, CheckError> {
+        let label = self.interpolate(non_empty_or(&check.port_label, &service.port_label));
+        let (host, port) = self.addresses.resolve(&check.address_mode, &self.interpolate(&service.address), &label)?;
         if port == 0 {
-            return Err(CheckProblem::NoPort);
+            return Err(CheckError::NoPort);
         }
-        Ok(Endpoint { host: first_set(&host, "127.0.0.1").to_owned(), port })
+        Ok(Endpoint { host: non_empty_or(&host, "127.0.0.1").to_owned(), port })
     }
 
-    fn script_task(&self, named: &str) -> Option<Text> {
-        match (self.owner, group_of(self.assigned)?.1.tasks.as_slice()) {
+    fn script_task(&self, task_name: &str) -> Option<Text> {
+        match (self.owner, job_and_group(self.assigned)?.1.tasks.as_slice()) {
             (Some(task), _) => Some(task.clone()),
-            (None, [only]) if named.is_empty() => Some(only.name.clone()),
-            (None, _) => task_of(self.assigned, named).map(|task| task.name.clone()),
+            (None, [only]) if task_name.is_empty() => Some(only.name.clone()),
+            (None, _) => find_task(self.assigned, task_name).map(|task| task.name.clone()),
         }
     }
 }
 
-fn first_set<'a>(text: &'a str, fallback: &'a str) -> &'a str {
+fn non_empty_or<'a>(text: &'a str, fallback: &'a str) -> &'a str {
     if text.is_empty() { fallback } else { text }
 }
 

@@ -10,57 +10,61 @@ use nomadd_runtime::{Backoff, TaskKind};
 use crate::storage::{Storage, StorageError};
 
 /// How long the agent's start waits for plugins. Slower ones are advertised when they are ready.
-const START_WAIT: Duration = Duration::from_secs(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many volumes are restored at a time.
 const RESTORE_CONCURRENCY: usize = 8;
 /// The backoff between attempts to restore a volume, whose disk may be mounted late.
-const FIRST_BACKOFF: Duration = Duration::from_secs(2);
+const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const PLUGIN_ATTRIBUTE: &str = "plugins.host_volume.";
 
 impl Storage {
     /// Detects the host volume plugins again, as when the configuration is reloaded.
     pub async fn fingerprint_host_plugins(&self) {
-        let plugins = self.host.fingerprint().await;
-        self.node.update(|node| {
+        let plugins = self.host_volumes.fingerprint().await;
+        self.node.change_and_reregister(|node| {
             node.attributes.retain(|key, _| !key.starts_with(PLUGIN_ATTRIBUTE));
             node.attributes.extend(
-                plugins.into_iter().map(|(id, it)| (format!("{PLUGIN_ATTRIBUTE}{id}.version").into(), it.into())),
+                plugins
+                    .into_iter()
+                    .map(|(id, version)| (format!("{PLUGIN_ATTRIBUTE}{id}.version").into(), version.into())),
             );
         });
     }
 
     /// Waits until a restore of each recorded host volume has been attempted since the agent started.
-    pub(crate) async fn host_volumes_restored(&self) {
+    pub(crate) async fn wait_for_host_volumes(&self) {
         drop(self.host_restored.subscribe().wait_for(|restored| *restored).await);
     }
 
     pub(super) async fn start_host_volumes(self: &Arc<Self>) -> Result<(), StorageError> {
-        let (storage, recorded) = (Arc::clone(self), self.host.recorded().await?);
+        let (storage, recorded) = (Arc::clone(self), self.host_volumes.stored_volumes().await?);
         self.runtime.tasks.spawn(TaskKind::Background, async move {
             let (mut failed, ()) = tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_plugins());
             storage.host_restored.send_replace(true);
-            let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.seeds, 0.25);
+            let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.seeds, 0.25);
             while !failed.is_empty() {
                 backoff.sleep().await;
                 failed = storage.restore_all(failed).await;
             }
         });
-        drop(tokio::time::timeout(START_WAIT, self.host_volumes_restored()).await);
+        drop(tokio::time::timeout(STARTUP_TIMEOUT, self.wait_for_host_volumes()).await);
         Ok(())
     }
 
     pub(super) async fn create_host_volume(&self, volume: HostVolume) -> Result<VolumeOutcome, StorageError> {
         self.check_name(&volume)?;
-        let volume = self.host.create(volume).await?;
+        let volume = self.host_volumes.create(volume).await?;
         self.advertise(&volume);
         Ok(VolumeOutcome { host_path: volume.host_path, capacity: volume.capacity_bytes, ..VolumeOutcome::default() })
     }
 
     pub(super) async fn delete_host_volume(&self, volume: HostVolume) -> Result<(), StorageError> {
         let id = volume.id.clone();
-        self.host.delete(volume).await?;
-        self.node.update(|node| node.host_volumes.retain(|_, it| it.id.is_empty() || it.id != id));
+        self.host_volumes.delete(volume).await?;
+        self.node.change_and_reregister(|node| {
+            node.host_volumes.retain(|_, existing| existing.id.is_empty() || existing.id != id)
+        });
         Ok(())
     }
 
@@ -75,7 +79,7 @@ impl Storage {
     }
 
     async fn restore(&self, volume: &HostVolume) -> Result<(), StorageError> {
-        if let Some(volume) = self.host.restore(volume).await? {
+        if let Some(volume) = self.host_volumes.restore(volume).await? {
             self.check_name(&volume)?;
             self.advertise(&volume);
         }
@@ -83,7 +87,7 @@ impl Storage {
     }
 
     fn check_name(&self, HostVolume { name, .. }: &HostVolume) -> Result<(), StorageError> {
-        if self.node.get().host_volumes.get(name).is_some_and(|it| it.id.is_empty()) {
+        if self.node.get().host_volumes.get(name).is_some_and(|existing| existing.id.is_empty()) {
             let message = format!("this node's configuration has a host_volume {name:?}; choose another name");
             return Err(StorageError::Invalid(message));
         }
@@ -92,8 +96,8 @@ impl Storage {
 
     fn advertise(&self, HostVolume { id, name, host_path, .. }: &HostVolume) {
         let info = HostVolumeInfo { id: id.clone(), name: name.clone(), path: host_path.clone(), read_only: false };
-        self.node.update(|node| {
-            node.host_volumes.retain(|_, it| it.id.is_empty() || it.id != *id);
+        self.node.change_and_reregister(|node| {
+            node.host_volumes.retain(|_, existing| existing.id.is_empty() || existing.id != *id);
             node.host_volumes.insert(name.clone(), info);
         });
     }

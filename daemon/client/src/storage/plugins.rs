@@ -5,7 +5,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use nomadd_volume::csi::{Plugin, Role};
+use nomadd_volume::csi::{Plugin, PluginRole};
 use nomadd_volume::{mount, path_component};
 
 use crate::storage::{Storage, StorageError};
@@ -18,40 +18,45 @@ impl Storage {
 
     /// A number that is higher for an instance that starts later.
     pub(crate) fn next_generation(&self) -> u64 {
-        self.generations.fetch_add(1, Ordering::Relaxed)
+        self.generation_counter.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Creates an empty socket directory. A container may write to it as any user; its parent keeps the host's users out.
     pub(crate) async fn create_socket_dir(&self, instance: &str) -> Result<(), StorageError> {
         // A socket of an earlier run would keep the plugin from listening.
-        self.on_disk("create", self.socket_dir(instance), |path| {
+        self.run_io("create", self.socket_dir(instance), |path| {
             mount::remove_tree(path)?;
-            create_private(path)?;
+            create_private_dir(path)?;
             fs::set_permissions(path, fs::Permissions::from_mode(0o777))
         })
         .await
     }
 
     pub(crate) async fn remove_socket_dir(&self, instance: &str) -> Result<(), StorageError> {
-        self.on_disk("remove", self.socket_dir(instance), mount::remove_tree).await
+        self.run_io("remove", self.socket_dir(instance), mount::remove_tree).await
     }
 
     /// Creates the directory in which a node plugin mounts volumes, such that its mounts reach the host.
     pub(crate) async fn create_base_dir(&self, plugin_id: &str) -> Result<(), StorageError> {
-        let _guard = self.base_dirs.lock().await;
-        let create = |path: &Path| create_private(path).and_then(|()| mount::make_shared(path));
-        self.on_disk("create a shared mount at", self.publisher.base_dir(plugin_id), create).await
+        let _guard = self.base_dirs_lock.lock().await;
+        let create = |path: &Path| create_private_dir(path).and_then(|()| mount::make_shared(path));
+        self.run_io("create a shared mount at", self.publisher.base_dir(plugin_id), create).await
     }
 
     /// Removes the shared mounts that no plugin or volume needs any more. For a client that stops with all its tasks.
     pub async fn release_base_dirs(&self) {
-        let _guard = self.base_dirs.lock().await;
+        let _guard = self.base_dirs_lock.lock().await;
         let release = |root: &Path| {
-            let points = mount::mounts_below(root)?;
-            let is_unused = |base: &Path| !points.iter().any(|it| it != base && it.starts_with(base));
-            points.iter().filter(|it| it.parent() == Some(root) && is_unused(it)).try_for_each(|it| mount::unmount(it))
+            let mount_points = mount::mounts_below(root)?;
+            let is_unused = |base: &Path| {
+                !mount_points.iter().any(|mount_point| mount_point != base && mount_point.starts_with(base))
+            };
+            mount_points
+                .iter()
+                .filter(|mount_point| mount_point.parent() == Some(root) && is_unused(mount_point))
+                .try_for_each(|mount_point| mount::unmount(mount_point))
         };
-        if let Err(error) = self.on_disk("remove the mounts in", self.csi_dir.join("node"), release).await {
+        if let Err(error) = self.run_io("remove the mounts in", self.csi_dir.join("node"), release).await {
             tracing::warn!(%error, "cannot unmount a CSI plugin's directory");
         }
     }
@@ -62,13 +67,13 @@ impl Storage {
             Some(plugin) => self.plugins.insert(instance, plugin),
             None => self.plugins.remove(instance),
         }
-        self.node.update(|node| {
-            node.csi_controller_plugins = self.plugins.advertised(Role::Controller);
-            node.csi_node_plugins = self.plugins.advertised(Role::Node);
+        self.node.change_and_reregister(|node| {
+            node.csi_controller_plugins = self.plugins.advertised(PluginRole::Controller);
+            node.csi_node_plugins = self.plugins.advertised(PluginRole::Node);
         });
     }
 
-    async fn on_disk(
+    async fn run_io(
         &self,
         action: &'static str,
         path: PathBuf,
@@ -79,6 +84,6 @@ impl Storage {
     }
 }
 
-fn create_private(path: &Path) -> std::io::Result<()> {
+fn create_private_dir(path: &Path) -> std::io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

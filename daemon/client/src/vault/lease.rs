@@ -23,7 +23,7 @@ pub(crate) struct Lease {
 
 /// The next action that a lease needs, with its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Due {
+pub(crate) enum LeaseAction {
     Renew(Time),
     Replace(Time),
     Never,
@@ -31,21 +31,22 @@ pub(crate) enum Due {
 
 impl Lease {
     /// The lease in the `auth` part of a response, or in a response itself.
-    pub fn granted(grant: &Value, now: Time) -> Self {
+    pub fn from_grant(grant: &Value, now: Time) -> Self {
         let seconds = grant["lease_duration"].as_u64().unwrap_or(0);
         Self { granted_at: now, seconds, increment: seconds, renewable: grant["renewable"] == true }
     }
 
     /// The lease of a secret. One without a lease is read again at the expiry in its content, or else after `default`.
-    pub fn of_secret(response: &Value, now: Time, default: Duration) -> Self {
-        let lease = Self::granted(if response["auth"].is_object() { &response["auth"] } else { response }, now);
+    pub fn for_secret(response: &Value, now: Time, default: Duration) -> Self {
+        let lease = Self::from_grant(if response["auth"].is_object() { &response["auth"] } else { response }, now);
         let data = &response["data"];
         let expiration = data["expiration"].as_i64().filter(|_| data["certificate"].is_string());
-        let certificate = expiration.map(|end| end.saturating_sub(now.0 / 1_000_000_000).max(1).unsigned_abs());
+        let certificate_ttl =
+            expiration.map(|expires_at| expires_at.saturating_sub(now.0 / 1_000_000_000).max(1).unsigned_abs());
         // Static credentials are rotated at the end of their `ttl`, and the new ones exist only after that.
-        let rotation = data["ttl"].as_u64().filter(|_| data.get("last_vault_rotation").is_some());
-        let rotation = rotation.map(|ttl| (ttl + 1).saturating_mul(10).div_ceil(9) + MIN_MARGIN.as_secs());
-        let seconds = Some(lease.seconds).filter(|seconds| *seconds > 0).or(certificate).or(rotation);
+        let rotation_ttl = data["ttl"].as_u64().filter(|_| data.get("last_vault_rotation").is_some());
+        let rotation_ttl = rotation_ttl.map(|ttl| (ttl + 1).saturating_mul(10).div_ceil(9) + MIN_MARGIN.as_secs());
+        let seconds = Some(lease.seconds).filter(|seconds| *seconds > 0).or(certificate_ttl).or(rotation_ttl);
         let seconds = seconds.unwrap_or(default.as_secs().max(1));
         Self { seconds, increment: seconds, ..lease }
     }
@@ -54,28 +55,28 @@ impl Lease {
         Self { granted_at: now, seconds: seconds.max(1), ..self }
     }
 
-    pub fn has_ended(&self, now: Time) -> bool {
-        self.seconds > 0 && after(self.granted_at, Duration::from_secs(self.seconds)) <= now
+    pub fn is_expired(&self, now: Time) -> bool {
+        self.seconds > 0 && saturating_add_duration(self.granted_at, Duration::from_secs(self.seconds)) <= now
     }
 
     /// The next action. A renewal that grants less than was requested has reached the maximum TTL, so a replacement
     /// follows.
-    pub fn due(&self) -> Due {
-        let granted = Duration::from_secs(self.seconds);
-        let at = |wait: Duration| after(self.granted_at, wait.max(MIN_WAIT));
-        if granted.is_zero() {
-            Due::Never
+    pub fn next_action(&self) -> LeaseAction {
+        let ttl = Duration::from_secs(self.seconds);
+        let time_after = |wait: Duration| saturating_add_duration(self.granted_at, wait.max(MIN_WAIT));
+        if ttl.is_zero() {
+            LeaseAction::Never
         } else if self.renewable && self.seconds >= self.increment {
-            Due::Renew(at(granted / 2))
+            LeaseAction::Renew(time_after(ttl / 2))
         } else {
-            let margin = (Duration::from_secs(self.increment) / 10).max(MIN_MARGIN).min(granted / 2);
-            Due::Replace(at(granted - margin))
+            let margin = (Duration::from_secs(self.increment) / 10).max(MIN_MARGIN).min(ttl / 2);
+            LeaseAction::Replace(time_after(ttl - margin))
         }
     }
 }
 
 /// Adds a duration to a time, saturating at the maximum.
-pub(crate) fn after(time: Time, wait: Duration) -> Time {
+pub(crate) fn saturating_add_duration(time: Time, wait: Duration) -> Time {
     Time(time.0.saturating_add(wait.as_nanos().try_into().unwrap_or(i64::MAX)))
 }
 
@@ -85,28 +86,35 @@ mod tests {
 
     use super::*;
 
-    fn at(seconds: i64) -> Time {
+    fn from_seconds(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000)
     }
 
     #[test]
-    fn a_lease_is_renewed_at_half_time_until_its_maximum_and_then_replaced() {
-        let lease = Lease::granted(&json!({"lease_duration": 100, "renewable": true}), at(0));
-        assert_eq!(lease.due(), Due::Renew(at(50)));
-        assert_eq!(lease.renewed(100, at(50)).due(), Due::Renew(at(100)));
-        assert_eq!(lease.renewed(70, at(100)).due(), Due::Replace(at(160)));
-        assert_eq!(Lease::granted(&json!({"lease_duration": 0}), at(0)).due(), Due::Never);
+    fn lease_is_renewed_at_half_ttl_and_replaced_at_max_ttl() {
+        let lease = Lease::from_grant(&json!({"lease_duration": 100, "renewable": true}), from_seconds(0));
+        assert_eq!(lease.next_action(), LeaseAction::Renew(from_seconds(50)));
+        assert_eq!(lease.renewed(100, from_seconds(50)).next_action(), LeaseAction::Renew(from_seconds(100)));
+        assert_eq!(lease.renewed(70, from_seconds(100)).next_action(), LeaseAction::Replace(from_seconds(160)));
+        assert_eq!(Lease::from_grant(&json!({"lease_duration": 0}), from_seconds(0)).next_action(), LeaseAction::Never);
     }
 
     #[test]
-    fn secrets_without_a_lease_are_read_again_by_their_content() {
-        let due = |response| Lease::of_secret(&response, at(1000), Duration::from_secs(300)).due();
-        assert_eq!(due(json!({"data": {"data": {}}})), Due::Replace(at(1270)));
-        assert_eq!(due(json!({"lease_duration": 100, "data": {}})), Due::Replace(at(1090)));
-        assert_eq!(due(json!({"data": {"certificate": "", "expiration": 2000}})), Due::Replace(at(1900)));
+    fn secret_without_a_lease_is_refreshed_by_its_content() {
+        let next_action =
+            |response| Lease::for_secret(&response, from_seconds(1000), Duration::from_secs(300)).next_action();
+        assert_eq!(next_action(json!({"data": {"data": {}}})), LeaseAction::Replace(from_seconds(1270)));
+        assert_eq!(next_action(json!({"lease_duration": 100, "data": {}})), LeaseAction::Replace(from_seconds(1090)));
+        assert_eq!(
+            next_action(json!({"data": {"certificate": "", "expiration": 2000}})),
+            LeaseAction::Replace(from_seconds(1900))
+        );
         for ttl in [0, 5, 3600] {
-            let due = due(json!({"data": {"ttl": ttl, "last_vault_rotation": ""}}));
-            assert!(matches!(due, Due::Replace(time) if time > at(1000 + ttl) && time < at(1005 + ttl)), "{due:?}");
+            let next_action = next_action(json!({"data": {"ttl": ttl, "last_vault_rotation": ""}}));
+            assert!(
+                matches!(next_action, LeaseAction::Replace(time) if time > from_seconds(1000 + ttl) && time < from_seconds(1005 + ttl)),
+                "{next_action:?}"
+            );
         }
     }
 }

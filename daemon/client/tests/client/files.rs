@@ -6,8 +6,10 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use crate::support::{Agent, Server, TempDir, allocation, assigned, http, messages, script, until};
-use nomadd_client::fs::{Follow, FsError, Origin};
+use crate::support::{
+    FakeServer, TempDir, TestAgent, allocation, allocation_with, event_messages, http_response, script_task, wait_until,
+};
+use nomadd_client::fs::{FollowMode, FsError, OffsetOrigin};
 use nomadd_model::{AllocationId, ClientStatus, JobType};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_supervisor::logs::Stream;
@@ -15,35 +17,38 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tokio::io::AsyncReadExt as _;
 
-async fn start_sleeping_task(name: &str, before: &str) -> (std::sync::Arc<Server>, TempDir, Agent, AllocationId) {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let id = server.assign(allocation(JobType::Service, vec![script(name, &format!("{before}; exec sleep 1000"))]));
+async fn start_sleeping_task(
+    name: &str,
+    setup: &str,
+) -> (std::sync::Arc<FakeServer>, TempDir, TestAgent, AllocationId) {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let id = server.assign(allocation(JobType::Service, vec![script_task(name, &format!("{setup}; exec sleep 1000"))]));
     server.wait_status(id, ClientStatus::Running).await;
     (server, dir, agent, id)
 }
 
-async fn end(server: &Server, id: AllocationId, agent: Agent) {
+async fn stop_and_clean_up(server: &FakeServer, id: AllocationId, agent: TestAgent) {
     server.stop(id);
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_are_listed_described_and_read() {
+async fn list_stat_and_read_return_files() {
     let (server, dir, agent, id) = start_sleeping_task("web", "echo 0123456789; echo '{}' > local/x.json").await;
     let path = dir.path().join(format!("alloc/{id}/web/local/x.json"));
-    until("the task to write its file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
+    wait_until("the task to write its file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
     // Output passes through the executor before it reaches the log.
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
-    until("the output to reach the log", || fs::read(&log).is_ok_and(|bytes| bytes.len() > 10)).await;
+    wait_until("the output to reach the log", || fs::read(&log).is_ok_and(|bytes| bytes.len() > 10)).await;
     let files = agent.client.files(id).unwrap();
     let names = |entries: Vec<nomadd_model::AllocFileInfo>| {
         entries.into_iter().map(|entry| format!("{} {}", entry.file_mode, entry.name)).collect::<Vec<_>>()
     };
     assert_eq!(names(files.list("/").await.unwrap()), ["dtrwxrwxrwx alloc", "drwxr-xr-x web"]);
-    let inside = names(files.list("web").await.unwrap());
-    assert_eq!(inside, ["drwxr-xr-x local", "drwx------ private", "drwx------ secrets", "dtrwxrwxrwx tmp"]);
+    let task_entries = names(files.list("web").await.unwrap());
+    assert_eq!(task_entries, ["drwxr-xr-x local", "drwx------ private", "drwx------ secrets", "dtrwxrwxrwx tmp"]);
     let stat = files.stat("web/local/x.json").await.unwrap();
     assert_eq!((stat.name.as_str(), stat.size, stat.content_type.as_str()), ("x.json", 3, "application/json"));
     assert_eq!(files.stat("alloc/logs/").await.unwrap().content_type, "application/octet-stream");
@@ -56,13 +61,13 @@ async fn files_are_listed_described_and_read() {
         format!("stat {}: no such file or directory", dir.path().join(format!("alloc/{id}/alloc/nope")).display())
     );
     assert!(matches!(files.list("alloc/logs/web.stdout.0").await, Err(FsError::NotDirectory(_))));
-    assert!(matches!(files.read("alloc", 0, None).await, Err(FsError::Directory(_))));
+    assert!(matches!(files.read("alloc", 0, None).await, Err(FsError::IsDirectory(_))));
     assert!(matches!(agent.client.files(AllocationId::NONE), Err(FsError::UnknownAllocation(_))));
-    end(&server, id, agent).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_path_leads_out_of_an_allocation() {
+async fn paths_cannot_escape_the_allocation_directory() {
     let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
     let root = dir.path().join(format!("alloc/{id}"));
     let local = root.join("web/local");
@@ -90,7 +95,7 @@ async fn no_path_leads_out_of_an_allocation() {
         assert!(matches!(error, FsError::Escapes(_)), "{path}: {error}");
         let error = files.stat(path).await.unwrap_err();
         assert!(matches!(error, FsError::Escapes(_)), "{path}: {error}");
-        assert!(files.stream(path, Origin::Start, 0, Follow::No).await.is_err(), "{path}");
+        assert!(files.stream(path, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.is_err(), "{path}");
     }
     assert!(matches!(files.list("web/local/etc").await, Err(FsError::Escapes(_))));
     let error = files.read("web/local/fifo", 0, None).await.unwrap_err();
@@ -104,40 +109,40 @@ async fn no_path_leads_out_of_an_allocation() {
     // A task that replaces its log directory cannot expose other files.
     fs::rename(root.join("alloc/logs"), root.join("alloc/old")).unwrap();
     symlink("/var/log", root.join("alloc/logs")).unwrap();
-    assert!(files.logs("web", Stream::Stdout, Origin::Start, 0, Follow::No).await.is_err());
-    end(&server, id, agent).await;
+    assert!(files.logs("web", Stream::Stdout, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.is_err());
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_are_followed_over_rotated_files_to_the_end_of_the_task() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let go = dir.path().join("go");
+async fn logs_are_followed_across_rotation_until_the_task_exits() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let trigger = dir.path().join("go");
     let lines = "i=0; while test $i -lt 30000; do echo \"$i xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx\"; i=$((i+1)); done";
-    let wait = format!("echo begin; until test -e {}; do sleep 0.01; done; {lines}", go.display());
-    let mut task = script("t", &wait);
+    let command = format!("echo begin; until test -e {}; do sleep 0.01; done; {lines}", trigger.display());
+    let mut task = script_task("t", &command);
     task.log_config.max_files = 10;
     let id = server.assign(allocation(JobType::Batch, vec![task]));
     server.wait_status(id, ClientStatus::Running).await;
     let files = agent.client.files(id).unwrap();
-    let mut logs = files.logs("t", Stream::Stdout, Origin::Start, 0, Follow::Yes).await.unwrap();
+    let mut logs = files.logs("t", Stream::Stdout, OffsetOrigin::Start, 0, FollowMode::WaitForData).await.unwrap();
     let first = logs.next().await.unwrap().unwrap();
     assert_eq!((first.data.0.as_slice(), first.offset), (&b"begin\n"[..], 6));
     assert_eq!(first.file, "alloc/logs/t.stdout.0");
-    fs::write(&go, "").unwrap();
-    let (mut all, mut names) = (Vec::new(), std::collections::BTreeSet::new());
+    fs::write(&trigger, "").unwrap();
+    let (mut output, mut names) = (Vec::new(), std::collections::BTreeSet::new());
     while let Some(frame) = logs.next().await.unwrap() {
-        all.extend(frame.data.0);
+        output.extend(frame.data.0);
         names.insert(frame.file);
     }
-    let text = String::from_utf8(all).unwrap();
+    let text = String::from_utf8(output).unwrap();
     assert_eq!(text.lines().count(), 30_000);
     assert!(text.lines().enumerate().all(|(number, line)| line.starts_with(&format!("{number} "))));
     assert!(names.len() > 1, "{names:?}");
-    let mut tail = files.logs("t", Stream::Stdout, Origin::End, 10, Follow::No).await.unwrap();
+    let mut tail = files.logs("t", Stream::Stdout, OffsetOrigin::End, 10, FollowMode::StopAtEnd).await.unwrap();
     assert_eq!(tail.next().await.unwrap().unwrap().data.0, b"xxxxxxxxx\n");
     assert!(tail.next().await.unwrap().is_none());
-    let unknown = files.logs("nope", Stream::Stdout, Origin::Start, 0, Follow::No).await.unwrap_err();
+    let unknown = files.logs("nope", Stream::Stdout, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.unwrap_err();
     assert_eq!(unknown.to_string(), "unknown task name \"nope\"");
     agent.crash().await;
 }
@@ -148,7 +153,7 @@ async fn a_followed_file_reports_growth_truncation_and_deletion() {
     let path = dir.path().join(format!("alloc/{id}/alloc/data/f"));
     fs::write(&path, "0123456789").unwrap();
     let files = agent.client.files(id).unwrap();
-    let mut stream = files.stream("alloc/data/f", Origin::End, 3, Follow::Yes).await.unwrap();
+    let mut stream = files.stream("alloc/data/f", OffsetOrigin::End, 3, FollowMode::WaitForData).await.unwrap();
     let frame = stream.next().await.unwrap().unwrap();
     assert_eq!((frame.data.0.as_slice(), frame.offset), (&b"789"[..], 10));
     fs::write(&path, "ab").unwrap();
@@ -157,12 +162,12 @@ async fn a_followed_file_reports_growth_truncation_and_deletion() {
     fs::remove_file(&path).unwrap();
     assert_eq!(stream.next().await.unwrap().unwrap().file_event, "file deleted");
     assert!(stream.next().await.unwrap().is_none());
-    end(&server, id, agent).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 /// A mounted file system that blocks every request until it is dropped.
 struct HungMount {
-    server: Option<fs::File>,
+    fuse_device: Option<fs::File>,
     location: PathBuf,
 }
 
@@ -170,18 +175,18 @@ impl HungMount {
     /// `None` if mounting is not possible here.
     fn mount(location: PathBuf) -> Option<Self> {
         fs::create_dir(&location).unwrap();
-        let server = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
-        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd());
+        let fuse_device = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
+        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse_device.as_raw_fd());
         let options = CString::new(options).unwrap();
         mount("silent", &location, "fuse", MountFlags::empty(), Some(options.as_c_str())).ok()?;
-        Some(Self { server: Some(server), location })
+        Some(Self { fuse_device: Some(fuse_device), location })
     }
 }
 
 impl Drop for HungMount {
     fn drop(&mut self) {
         // Close the FUSE device first, so that blocked requests fail.
-        drop(self.server.take());
+        drop(self.fuse_device.take());
         let _ = unmount(&self.location, UnmountFlags::DETACH);
     }
 }
@@ -191,35 +196,35 @@ async fn an_unresponsive_file_system_blocks_only_its_users() {
     let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
     let Some(hung_mount) = HungMount::mount(dir.path().join(format!("alloc/{id}/web/local/silent"))) else {
         eprintln!("SKIPPED: nothing can be mounted here");
-        return end(&server, id, agent).await;
+        return stop_and_clean_up(&server, id, agent).await;
     };
-    let another_runs = async || {
-        let id = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
+    let assert_another_task_runs = async || {
+        let id = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
         server.wait_status(id, ClientStatus::Complete).await;
     };
-    let mut blocked_task = script("t", "");
+    let mut blocked_task = script_task("t", "");
     blocked_task.config.insert("command".to_owned(), hung_mount.location.join("program").display().to_string().into());
     let starting = [(); 8].map(|()| server.assign(allocation(JobType::Batch, vec![blocked_task.clone()])));
     for id in starting {
         let setup_message = "Building Task Directory".to_owned();
-        server.wait(id, "the task setup event", |update| messages(update, "t").contains(&setup_message)).await;
+        server.wait(id, "the task setup event", |update| event_messages(update, "t").contains(&setup_message)).await;
     }
-    another_runs().await;
+    assert_another_task_runs().await;
     let files = agent.client.files(id).unwrap();
     for _ in 0..8 {
         let short_timeout = std::time::Duration::from_millis(50);
         assert!(tokio::time::timeout(short_timeout, files.stat("web/local/silent/x")).await.is_err());
     }
-    another_runs().await;
+    assert_another_task_runs().await;
     drop(hung_mount);
-    end(&server, id, agent).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_works_also_after_the_agent_was_killed() {
+async fn exec_and_stats_work_after_an_agent_crash() {
     let (server, dir, agent, id) = start_sleeping_task("web", "true").await;
     agent.crash().await;
-    let agent = Agent::start(&server, &dir).await;
+    let agent = TestAgent::start(&server, &dir).await;
     let argv = ["sh", "-c", "echo $NOMAD_TASK_NAME; pwd; exit 3"].map(str::to_owned).to_vec();
     let mut session = agent.client.exec(id, "web", argv.clone(), None).await.unwrap();
     let mut out = String::new();
@@ -241,13 +246,15 @@ async fn exec_works_also_after_the_agent_was_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restart_and_signal_reach_the_tasks_and_say_what_is_wrong() {
+async fn restart_and_signal_reach_tasks_and_report_errors() {
     let (server, dir, agent, id) =
         start_sleeping_task("web", "trap 'echo usr1' USR1; echo ready; while :; do sleep 0.02; done").await;
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
-    until("the signal trap to be installed", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\n")).await;
+    wait_until("the signal trap to be installed", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\n"))
+        .await;
     agent.client.signal(id, None, "SIGUSR1").await.unwrap();
-    until("the task to handle the signal", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\nusr1\n")).await;
+    wait_until("the task to handle the signal", || fs::read_to_string(&log).is_ok_and(|text| text == "ready\nusr1\n"))
+        .await;
     let error = agent.client.signal(id, Some("web"), "SIGNOPE").await.unwrap_err().to_string();
     assert!(error.starts_with("1 error occurred:\n\t* Failed to signal task: web, err: "), "{error}");
     let error = agent.client.restart(id, Some("nope")).await.unwrap_err().to_string();
@@ -265,26 +272,27 @@ async fn restart_and_signal_reach_the_tasks_and_say_what_is_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let writer = script("t", "head -c 3000000 /dev/zero > $NOMAD_ALLOC_DIR/data/large");
-    let fetched = server.assign(allocation(JobType::Batch, vec![writer.clone()]));
-    let sticky = server.assign(assigned(JobType::Batch, vec![writer], |group, _| group.ephemeral_disk.sticky = true));
-    server.wait_status(fetched, ClientStatus::Complete).await;
+async fn gc_skips_files_needed_by_a_migration_or_replacement() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let writer = script_task("t", "head -c 3000000 /dev/zero > $NOMAD_ALLOC_DIR/data/large");
+    let migrating = server.assign(allocation(JobType::Batch, vec![writer.clone()]));
+    let sticky =
+        server.assign(allocation_with(JobType::Batch, vec![writer], |group, _| group.ephemeral_disk.sticky = true));
+    server.wait_status(migrating, ClientStatus::Complete).await;
     server.wait_status(sticky, ClientStatus::Complete).await;
-    let mut chunks = agent.client.snapshot(fetched).await.unwrap();
-    let other = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
+    let mut chunks = agent.client.snapshot(migrating).await.unwrap();
+    let other = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
     server.wait_status(other, ClientStatus::Complete).await;
     let exists = |id| dir.path().join(format!("alloc/{id}")).exists();
-    let gone = async |id| {
+    let collect_until_removed = async |id| {
         while exists(id) {
             agent.client.collect_garbage().await;
             tokio::task::yield_now().await;
         }
     };
-    gone(other).await;
-    assert!(exists(fetched) && exists(sticky));
+    collect_until_removed(other).await;
+    assert!(exists(migrating) && exists(sticky));
     let short_timeout = std::time::Duration::from_millis(50);
     assert!(
         tokio::time::timeout(short_timeout, agent.client.wait_for_migrations()).await.is_err(),
@@ -296,7 +304,7 @@ async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
     }
     assert!(bytes > 3_000_000);
     agent.client.wait_for_migrations().await;
-    gone(fetched).await;
+    collect_until_removed(migrating).await;
     assert!(exists(sticky));
     agent.crash().await;
 }
@@ -308,32 +316,36 @@ fn snapshot_response() -> Vec<u8> {
     header.set_size(5);
     let mut archive = tar::Builder::new(Vec::new());
     archive.append_data(&mut header, "alloc/data/kept", &b"kept\n"[..]).unwrap();
-    http(&archive.into_inner().unwrap())
+    http_response(&archive.into_inner().unwrap())
 }
 
 /// An allocation that takes over the files of another one, and fails without them.
 fn successor_of(previous: AllocationId) -> AssignedAllocation {
-    assigned(JobType::Batch, vec![script("t", "grep kept $NOMAD_ALLOC_DIR/data/kept")], |group, allocation| {
-        (group.ephemeral_disk.migrate, group.ephemeral_disk.size_mb) = (true, 10);
-        allocation.previous_allocation = previous;
-    })
+    allocation_with(
+        JobType::Batch,
+        vec![script_task("t", "grep kept $NOMAD_ALLOC_DIR/data/kept")],
+        |group, allocation| {
+            (group.ephemeral_disk.migrate, group.ephemeral_disk.size_mb) = (true, 10);
+            allocation.previous_allocation = previous;
+        },
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_migration_is_retried() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let whole = snapshot_response();
-    server.set_peer_responses(vec![whole[..whole.len() / 2].to_vec(), whole]);
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let full_response = snapshot_response();
+    server.set_peer_responses(vec![full_response[..full_response.len() / 2].to_vec(), full_response]);
     let id = server.assign(successor_of(AllocationId([7; 16])));
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_skip_an_allocation_that_was_stopped_before_it_got_them() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+async fn migration_skips_a_predecessor_stopped_before_it_got_the_files() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     let first = server.assign(successor_of(AllocationId([7; 16])));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
@@ -345,44 +357,48 @@ async fn files_skip_an_allocation_that_was_stopped_before_it_got_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let before = AllocationId([7; 16]);
-    let first = server.assign(successor_of(before));
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let predecessor = AllocationId([7; 16]);
+    let first = server.assign(successor_of(predecessor));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
-    let left = agent.client.snapshot(first).await;
-    assert!(matches!(left, Err(FsError::LeftWith(found)) if found == before), "{left:?}");
+    let result = agent.client.snapshot(first).await;
+    assert!(matches!(result, Err(FsError::HeldByPredecessor(found)) if found == predecessor), "{result:?}");
     // The other node redirects too. The response is queued twice, because the first allocation's request may still
     // consume one.
-    let location = format!("/v1/client/allocation/{before}/snapshot");
-    let reported = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
-    server.set_peer_responses(vec![reported.clone().into_bytes(), reported.into_bytes(), snapshot_response()]);
+    let location = format!("/v1/client/allocation/{predecessor}/snapshot");
+    let redirect = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+    server.set_peer_responses(vec![redirect.clone().into_bytes(), redirect.into_bytes(), snapshot_response()]);
     let second = server.assign(successor_of(AllocationId([8; 16])));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_are_migrated_from_a_node_that_was_lost_before_it_received_the_successor() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let [before, lost] = [7, 8].map(|number| AllocationId([number; 16]));
-    server.set_lost_peer_allocation(lost, before);
-    let refusal =
+async fn migration_works_when_the_node_was_lost_before_it_received_the_successor() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let [predecessor, lost] = [7, 8].map(|number| AllocationId([number; 16]));
+    server.set_lost_peer_allocation(lost, predecessor);
+    let not_found =
         |text: &str| format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{text}", text.len()).into_bytes();
     // At first the node is still unreachable.
-    server.set_peer_responses(vec![refusal("No path to node: 7"), refusal("Unknown allocation"), snapshot_response()]);
+    server.set_peer_responses(vec![
+        not_found("No path to node: 7"),
+        not_found("Unknown allocation"),
+        snapshot_response(),
+    ]);
     let id = server.assign(successor_of(lost));
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_skip_an_allocation_that_was_lost_in_a_power_failure_before_it_got_them() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+async fn migration_skips_predecessors_lost_in_a_power_failure() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![writer]));
     server.wait_status(first, ClientStatus::Complete).await;
     // Two consecutive allocations without local state.
@@ -397,12 +413,12 @@ async fn files_skip_an_allocation_that_was_lost_in_a_power_failure_before_it_got
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_skip_an_allocation_that_failed_to_take_them_over() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+async fn migration_skips_a_predecessor_that_failed_to_take_the_files() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     // A file blocks its directory, or a subdirectory after an earlier agent created the rest.
     for location in ["", "/alloc/logs"] {
-        let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+        let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
         let first = server.assign(allocation(JobType::Batch, vec![writer]));
         server.wait_status(first, ClientStatus::Complete).await;
         let second = successor_of(first);
@@ -419,24 +435,24 @@ async fn files_skip_an_allocation_that_failed_to_take_them_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_successor_waits_for_disk_space_and_keeps_the_files() {
-    let (server, dir) = (Server::new(), TempDir::new());
+    let (server, dir) = (FakeServer::new(), TempDir::new());
     let disk = dir.path().join("alloc");
     fs::create_dir(&disk).unwrap();
     if let Err(error) = mount("tmpfs", &disk, "tmpfs", MountFlags::empty(), Some(c"nr_inodes=100,mode=711")) {
         return eprintln!("SKIPPED: nothing can be mounted here: {error}");
     }
-    let agent = Agent::start(&server, &dir).await;
-    let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+    let agent = TestAgent::start(&server, &dir).await;
+    let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![writer]));
     server.wait_status(first, ClientStatus::Complete).await;
     let paths = (0..).map(|number| disk.join(format!("full.{number}")));
-    let filling: Vec<PathBuf> = paths.take_while(|path| fs::write(path, "").is_ok()).collect();
+    let filler_files: Vec<PathBuf> = paths.take_while(|path| fs::write(path, "").is_ok()).collect();
     let second = server.assign(successor_of(first));
     let is_waiting_event = |text: &String| text.starts_with("Waiting for free disk space");
-    server.wait(second, "the waiting event", |update| messages(update, "t").iter().any(is_waiting_event)).await;
+    server.wait(second, "the waiting event", |update| event_messages(update, "t").iter().any(is_waiting_event)).await;
     // The servers garbage collect it after an hour.
     server.remove(first);
-    filling.iter().for_each(|path| fs::remove_file(path).unwrap());
+    filler_files.iter().for_each(|path| fs::remove_file(path).unwrap());
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
     unmount(&disk, UnmountFlags::DETACH).unwrap();
@@ -444,15 +460,15 @@ async fn a_successor_waits_for_disk_space_and_keeps_the_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_an_allocation_with_corrupt_state_reach_its_successor() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let writer = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![writer]));
     server.wait_status(first, ClientStatus::Complete).await;
     agent.crash().await;
-    server.forget(first);
+    server.remove_without_notifying(first);
     fs::write(dir.path().join(format!("client/allocations/{first}/allocation")), "").unwrap();
-    let agent = Agent::start(&server, &dir).await;
+    let agent = TestAgent::start(&server, &dir).await;
     let second = server.assign(successor_of(first));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
@@ -460,76 +476,77 @@ async fn files_of_an_allocation_with_corrupt_state_reach_its_successor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn terminal_allocations_are_collected_above_the_limit_or_on_request() {
-    let (server, dir) = (Server::new(), TempDir::new());
+    let (server, dir) = (FakeServer::new(), TempDir::new());
     let low_limit = |config: &mut nomadd_client::ClientConfig| {
         config.gc.max_allocs = 1;
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, low_limit).await;
-    let kept = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
-    server.wait_status(kept, ClientStatus::Running).await;
-    let finished = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
+    let agent = TestAgent::start_with(&server, &dir, low_limit).await;
+    let running = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
+    server.wait_status(running, ClientStatus::Running).await;
+    let finished = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
     server.wait_status(finished, ClientStatus::Complete).await;
-    until("the files to be removed", || !dir.path().join(format!("alloc/{finished}")).exists()).await;
-    assert_eq!(agent.client.allocations(), [kept]);
-    let error = agent.client.collect(kept).await.unwrap_err().to_string();
+    wait_until("the files to be removed", || !dir.path().join(format!("alloc/{finished}")).exists()).await;
+    assert_eq!(agent.client.allocations(), [running]);
+    let error = agent.client.collect_allocation(running).await.unwrap_err().to_string();
     assert!(error.contains("still running"), "{error}");
     agent.client.collect_garbage().await;
-    assert_eq!(agent.client.allocations(), [kept]);
-    end(&server, kept, agent).await;
+    assert_eq!(agent.client.allocations(), [running]);
+    stop_and_clean_up(&server, running, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orphaned_directories_are_removed_after_the_grace_period() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let (stray, notes) = (dir.path().join(format!("alloc/{}", AllocationId([9; 16]))), dir.path().join("alloc/notes"));
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let (orphan, unrelated_dir) =
+        (dir.path().join(format!("alloc/{}", AllocationId([9; 16]))), dir.path().join("alloc/notes"));
     let older = dir.path().join(format!("alloc/{}", AllocationId([8; 16])));
     fs::create_dir_all(&older).unwrap();
     let frequent_gc = |config: &mut nomadd_client::ClientConfig| {
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, frequent_gc).await;
-    fs::create_dir_all(stray.join("web/local")).unwrap();
-    fs::create_dir(&notes).unwrap();
-    let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
+    let agent = TestAgent::start_with(&server, &dir, frequent_gc).await;
+    fs::create_dir_all(orphan.join("web/local")).unwrap();
+    fs::create_dir(&unrelated_dir).unwrap();
+    let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
     server.wait_status(id, ClientStatus::Running).await;
-    until("the files to be removed", || !stray.exists()).await;
+    wait_until("the files to be removed", || !orphan.exists()).await;
     assert!(older.exists(), "a directory older than the node's state is kept");
-    assert!(notes.exists() && dir.path().join(format!("alloc/{id}")).exists());
-    end(&server, id, agent).await;
+    assert!(unrelated_dir.exists() && dir.path().join(format!("alloc/{id}")).exists());
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unused_images_stay_until_the_grace_period_has_passed() {
-    let (server, dir) = (Server::new(), TempDir::new());
+    let (server, dir) = (FakeServer::new(), TempDir::new());
     let frequent_gc = |config: &mut nomadd_client::ClientConfig| {
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, frequent_gc).await;
+    let agent = TestAgent::start_with(&server, &dir, frequent_gc).await;
     if !agent.client.node().drivers["docker"].detected {
         eprintln!("SKIPPED: the docker driver is not available");
         return agent.crash().await;
     }
-    let stray = dir.path().join(format!("alloc/{}", AllocationId([9; 16])));
+    let orphan = dir.path().join(format!("alloc/{}", AllocationId([9; 16])));
     let layer = dir.path().join("images/layers/old");
-    fs::create_dir(&stray).unwrap();
+    fs::create_dir(&orphan).unwrap();
     fs::create_dir(&layer).unwrap();
-    until("the image to be removed", || !layer.exists()).await;
-    until("the orphaned directory to be removed", || !stray.exists()).await;
+    wait_until("the image to be removed", || !layer.exists()).await;
+    wait_until("the orphaned directory to be removed", || !orphan.exists()).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     if !agent.client.node().drivers["docker"].detected {
         eprintln!("SKIPPED: the docker driver is not available");
         return agent.crash().await;
     }
     let layer = dir.path().join("images/layers/old");
     fs::create_dir(&layer).unwrap();
-    let id = server.assign(assigned(JobType::Service, vec![script("t", "exit 1")], |group, _| {
+    let id = server.assign(allocation_with(JobType::Service, vec![script_task("t", "exit 1")], |group, _| {
         (group.restart_policy.attempts, group.restart_policy.delay) = (1, nomadd_model::Duration::from_secs(3600));
     }));
     server.wait(id, "the restart delay", |update| update.task_states["t"].restarts == 1).await;
@@ -545,49 +562,49 @@ async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_starting_agent_removes_its_own_leftover_container_roots_only() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+async fn startup_removes_only_this_agents_leftover_container_roots() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     let detected = agent.client.node().drivers["docker"].detected;
     agent.crash().await;
     if !detected {
         return eprintln!("SKIPPED: the docker driver is not available");
     }
-    let [unknown, corrupt, others] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
-    let roots = [unknown, corrupt, others].map(|id| dir.path().join(format!("images/roots/{id}.web")));
+    let [unknown, corrupt, other_agents] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
+    let roots = [unknown, corrupt, other_agents].map(|id| dir.path().join(format!("images/roots/{id}.web")));
     roots.iter().for_each(|root| fs::create_dir(root).unwrap());
     fs::create_dir_all(dir.path().join(format!("client/allocations/{corrupt}/tasks/web"))).unwrap();
-    fs::create_dir_all(dir.path().join(format!("alloc-of-another/{others}"))).unwrap();
-    let agent = Agent::start(&server, &dir).await;
+    fs::create_dir_all(dir.path().join(format!("alloc-of-another/{other_agents}"))).unwrap();
+    let agent = TestAgent::start(&server, &dir).await;
     assert_eq!(roots.map(|root| root.exists()), [false, false, true]);
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_removal_is_retried() {
-    let (server, dir) = (Server::new(), TempDir::new());
+    let (server, dir) = (FakeServer::new(), TempDir::new());
     let zero_limit = |config: &mut nomadd_client::ClientConfig| {
         config.gc.max_allocs = 0;
         config.gc.interval = nomadd_model::Duration::from_millis(100);
     };
-    let agent = Agent::start_with(&server, &dir, zero_limit).await;
-    let task = script("web", "touch local/held; exec sleep 1000");
+    let agent = TestAgent::start_with(&server, &dir, zero_limit).await;
+    let task = script_task("web", "touch local/held; exec sleep 1000");
     let id = server.assign(allocation(JobType::Service, vec![task]));
     server.wait_status(id, ClientStatus::Running).await;
-    let places =
+    let locations =
         ["alloc", "alloc/strays", "client/allocations"].map(|location| dir.path().join(format!("{location}/{id}")));
-    let path = places[0].join("web/local/held");
-    until("the task to write its file", || path.exists()).await;
+    let path = locations[0].join("web/local/held");
+    wait_until("the task to write its file", || path.exists()).await;
     let immutable_file = fs::File::open(path).unwrap();
     let make_immutable = |flags: IFlags| ioctl_setflags(&immutable_file, flags | IFlags::IMMUTABLE).map(|()| flags);
     let Ok(flags) = ioctl_getflags(&immutable_file).and_then(make_immutable) else {
         eprintln!("SKIPPED: the file system does not support immutable files");
-        return end(&server, id, agent).await;
+        return stop_and_clean_up(&server, id, agent).await;
     };
     server.stop(id);
-    until("the removal attempt", || !places[2].exists()).await;
-    assert!(!places[0].exists(), "a successor would mistake the remainder for the complete data");
+    wait_until("the removal attempt", || !locations[2].exists()).await;
+    assert!(!locations[0].exists(), "a successor would mistake the remainder for the complete data");
     ioctl_setflags(&immutable_file, flags).unwrap();
-    until("the files to be removed", || !places.iter().any(|location| location.exists())).await;
+    wait_until("the files to be removed", || !locations.iter().any(|location| location.exists())).await;
     agent.crash().await;
 }

@@ -9,7 +9,9 @@ use nomadd_model::{
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use tokio::net::TcpListener;
 
-use crate::support::{Agent, Server, TempDir, allocation, assigned, messages, script, until};
+use crate::support::{
+    FakeServer, TempDir, TestAgent, allocation, allocation_with, event_messages, script_task, wait_until,
+};
 
 const fn millis(count: i64) -> Duration {
     Duration(count * 1_000_000)
@@ -26,8 +28,8 @@ fn check(kind: &str) -> ServiceCheck {
 
 /// Passes while the file `up` exists in the test's directory.
 fn file_check(dir: &TempDir) -> ServiceCheck {
-    let test = format!("test -e {}/up || {{ echo ${{NOMAD_TASK_NAME}} is down; exit 2; }}", dir.path().display());
-    ServiceCheck { command: "/bin/sh".to_owned(), args: vec!["-c".to_owned(), test], ..check("script") }
+    let command = format!("test -e {}/up || {{ echo ${{NOMAD_TASK_NAME}} is down; exit 2; }}", dir.path().display());
+    ServiceCheck { command: "/bin/sh".to_owned(), args: vec!["-c".to_owned(), command], ..check("script") }
 }
 
 fn set_passing(dir: &TempDir, is_up: bool) {
@@ -35,8 +37,8 @@ fn set_passing(dir: &TempDir, is_up: bool) {
     if is_up { std::fs::write(path, "").unwrap() } else { std::fs::remove_file(path).unwrap() }
 }
 
-fn web(service: Service) -> Task {
-    Task { services: vec![service], ..script("web", "exec sleep 1000") }
+fn web_task(service: Service) -> Task {
+    Task { services: vec![service], ..script_task("web", "exec sleep 1000") }
 }
 
 fn with_port(mut assigned: AssignedAllocation, port: u16) -> AssignedAllocation {
@@ -45,38 +47,45 @@ fn with_port(mut assigned: AssignedAllocation, port: u16) -> AssignedAllocation 
     assigned
 }
 
-fn deployed(task: Task, deadline: Duration) -> AssignedAllocation {
-    assigned(JobType::Service, vec![task], |group, allocation| {
+fn with_deployment(task: Task, deadline: Duration) -> AssignedAllocation {
+    allocation_with(JobType::Service, vec![task], |group, allocation| {
         allocation.deployment_id = DeploymentId::from_random([7; 16]);
         let health_check = "checks".to_owned();
         group.update = Some(UpdateStrategy { health_check, healthy_deadline: deadline, ..UpdateStrategy::default() });
     })
 }
 
-fn healthy(update: &AllocationUpdate) -> Option<bool> {
+fn deployment_health(update: &AllocationUpdate) -> Option<bool> {
     update.deployment_status.as_ref().and_then(|status| status.healthy)
 }
 
 /// Every set of instances that was sent to the server.
-fn reports(server: &Server, id: AllocationId) -> Vec<Vec<ServiceInstance>> {
+fn service_reports(server: &FakeServer, id: AllocationId) -> Vec<Vec<ServiceInstance>> {
     server.updates(id).into_iter().filter_map(|update| update.services).collect()
 }
 
-async fn wait_for(
-    server: &Server,
+async fn wait_for_services(
+    server: &FakeServer,
     id: AllocationId,
     condition: impl Fn(&[ServiceInstance]) -> bool,
 ) -> Vec<ServiceInstance> {
-    until("the expected service report", || reports(server, id).last().is_some_and(|last| condition(last))).await;
-    reports(server, id).pop().unwrap()
+    wait_until("the expected service report", || {
+        service_reports(server, id).last().is_some_and(|last| condition(last))
+    })
+    .await;
+    service_reports(server, id).pop().unwrap()
 }
 
-async fn wait_state(server: &Server, id: AllocationId, state: CheckState) -> ServiceInstance {
-    let has_result = |one: &ServiceInstance| state == CheckState::Passing || !one.checks[0].output.is_empty();
-    wait_for(server, id, |all| all.first().is_some_and(|one| one.state() == state && has_result(one))).await.remove(0)
+async fn wait_for_check_state(server: &FakeServer, id: AllocationId, state: CheckState) -> ServiceInstance {
+    let has_result = |instance: &ServiceInstance| state == CheckState::Passing || !instance.checks[0].output.is_empty();
+    wait_for_services(server, id, |instances| {
+        instances.first().is_some_and(|instance| instance.state() == state && has_result(instance))
+    })
+    .await
+    .remove(0)
 }
 
-async fn stop(server: &Server, id: AllocationId, agent: Agent) {
+async fn stop_and_clean_up(server: &FakeServer, id: AllocationId, agent: TestAgent) {
     server.change(id, |allocation| allocation.desired_transition.no_shutdown_delay = Some(true));
     server.stop(id);
     server.wait_status(id, ClientStatus::Complete).await;
@@ -84,7 +93,7 @@ async fn stop(server: &Server, id: AllocationId, agent: Agent) {
 }
 
 /// Returns a script check that always fails, and a function that counts its runs.
-fn counted_failure(dir: &TempDir) -> (ServiceCheck, impl Fn() -> usize + use<>) {
+fn counting_failing_check(dir: &TempDir) -> (ServiceCheck, impl Fn() -> usize + use<>) {
     let runs = dir.path().join("runs");
     let args = vec!["-c".to_owned(), format!("echo >> {}; exit 2", runs.display())];
     let check = ServiceCheck { command: "/bin/sh".to_owned(), args, ..check("script") };
@@ -92,12 +101,12 @@ fn counted_failure(dir: &TempDir) -> (ServiceCheck, impl Fn() -> usize + use<>) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_service_follows_its_tcp_check_and_leaves_before_the_shutdown_delay() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+async fn group_service_follows_its_tcp_check_and_deregisters_before_shutdown_delay() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let group = assigned(JobType::Service, vec![script("web", "exec sleep 1000")], |group, _| {
+    let group = allocation_with(JobType::Service, vec![script_task("web", "exec sleep 1000")], |group, _| {
         let (provider, port_label) = ("nomad".to_owned(), "http".to_owned());
         let tags = vec!["index-${NOMAD_ALLOC_INDEX}".to_owned()];
         group.services =
@@ -105,170 +114,184 @@ async fn a_group_service_follows_its_tcp_check_and_leaves_before_the_shutdown_de
         group.shutdown_delay = Some(Duration::from_secs(1000));
     });
     let id = server.assign(with_port(group, port));
-    let instance = wait_state(&server, id, CheckState::Passing).await;
+    let instance = wait_for_check_state(&server, id, CheckState::Passing).await;
     assert_eq!(instance.id.as_str(), format!("_nomad-task-{id}-group-g-job-http"));
     assert_eq!((instance.address.as_str(), instance.port, instance.provider), ("127.0.0.1", port, Provider::Nomad));
     assert_eq!(instance.tags[0].as_str(), "index-0");
     drop(listener);
-    let instance = wait_state(&server, id, CheckState::Critical).await;
+    let instance = wait_for_check_state(&server, id, CheckState::Critical).await;
     assert!(instance.checks[0].output.contains("refused"), "{instance:?}");
     let (check_id, status) = agent.client.allocation_checks(id).unwrap().pop_first().unwrap();
     assert_eq!((check_id.len(), status.status.as_str(), status.service.as_str()), (64, "failure", "job"));
     server.wait_status(id, ClientStatus::Running).await;
     server.stop(id);
-    wait_for(&server, id, <[_]>::is_empty).await;
+    wait_for_services(&server, id, <[_]>::is_empty).await;
     assert_eq!(server.updates(id).pop().unwrap().task_states["web"].state, TaskStatus::Running);
-    stop(&server, id, agent).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_service_leaves_before_the_tasks_shutdown_delay() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let task = Task { shutdown_delay: Duration::from_secs(1), ..web(service("web", Vec::new())) };
+async fn task_service_deregisters_before_shutdown_delay() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let task = Task { shutdown_delay: Duration::from_secs(1), ..web_task(service("web", Vec::new())) };
     let id = server.assign(allocation(JobType::Service, vec![task]));
-    assert_eq!(wait_state(&server, id, CheckState::Passing).await.provider, Provider::Consul);
+    assert_eq!(wait_for_check_state(&server, id, CheckState::Passing).await.provider, Provider::Consul);
     server.stop(id);
     server.wait_status(id, ClientStatus::Complete).await;
-    let left = server.updates(id).into_iter().find(|update| update.services.as_ref().is_some_and(Vec::is_empty));
-    assert_eq!(left.unwrap().task_states["web"].state, TaskStatus::Running);
+    let deregistered =
+        server.updates(id).into_iter().find(|update| update.services.as_ref().is_some_and(Vec::is_empty));
+    assert_eq!(deregistered.unwrap().task_states["web"].state, TaskStatus::Running);
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_waits_for_a_script_check() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let id = server.assign(deployed(web(service("web", vec![file_check(&dir)])), Duration::from_secs(1000)));
-    assert_eq!(wait_state(&server, id, CheckState::Critical).await.checks[0].output.as_str(), "web is down\n");
-    assert!(server.updates(id).iter().all(|update| healthy(update).is_none()));
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let id =
+        server.assign(with_deployment(web_task(service("web", vec![file_check(&dir)])), Duration::from_secs(1000)));
+    assert_eq!(
+        wait_for_check_state(&server, id, CheckState::Critical).await.checks[0].output.as_str(),
+        "web is down\n"
+    );
+    assert!(server.updates(id).iter().all(|update| deployment_health(update).is_none()));
     set_passing(&dir, true);
-    server.wait(id, "health", |update| healthy(update) == Some(true)).await;
-    stop(&server, id, agent).await;
+    server.wait(id, "health", |update| deployment_health(update) == Some(true)).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_that_hangs_times_out_and_fails_the_deployment() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let check = ServiceCheck { port_label: "http".to_owned(), timeout: millis(50), ..check("http") };
-    let deployment = deployed(web(service("web", vec![check])), Duration::from_secs(3));
-    let id = server.assign(with_port(deployment, silent.local_addr().unwrap().port()));
-    let instance = wait_state(&server, id, CheckState::Critical).await;
+    let deployment = with_deployment(web_task(service("web", vec![check])), Duration::from_secs(3));
+    let id = server.assign(with_port(deployment, unresponsive.local_addr().unwrap().port()));
+    let instance = wait_for_check_state(&server, id, CheckState::Critical).await;
     assert_eq!(instance.checks[0].output.as_str(), "nomad: no result within the timeout of 50ms");
-    let update = server.wait(id, "health", |update| healthy(update) == Some(false)).await;
-    assert_eq!(messages(&update, "web").last().unwrap(), "Services not healthy by deadline: web");
-    stop(&server, id, agent).await;
+    let update = server.wait(id, "health", |update| deployment_health(update) == Some(false)).await;
+    assert_eq!(event_messages(&update, "web").last().unwrap(), "Services not healthy by deadline: web");
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_restart_counts_against_the_restart_policy() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     let check_restart = Some(CheckRestart { limit: 2, grace: millis(1), ignore_warnings: false });
-    let task = web(service("web", vec![ServiceCheck { check_restart, ..file_check(&dir) }]));
-    let id = server.assign(assigned(JobType::Service, vec![task], |group, _| {
+    let task = web_task(service("web", vec![ServiceCheck { check_restart, ..file_check(&dir) }]));
+    let id = server.assign(allocation_with(JobType::Service, vec![task], |group, _| {
         (group.restart_policy.attempts, group.restart_policy.interval) = (1, Duration::from_secs(1000));
     }));
     let update = server.wait_status(id, ClientStatus::Failed).await;
     assert_eq!(update.task_states["web"].restarts, 1);
-    assert!(messages(&update, "web").contains(&"healthcheck: check \"alive\" unhealthy".to_owned()), "{update:?}");
-    assert_eq!(reports(&server, id).last(), Some(&Vec::new()));
+    assert!(
+        event_messages(&update, "web").contains(&"healthcheck: check \"alive\" unhealthy".to_owned()),
+        "{update:?}"
+    );
+    assert_eq!(service_reports(&server, id).last(), Some(&Vec::new()));
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn promotion_and_an_in_place_update_change_tags_without_a_gap() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     set_passing(&dir, true);
     let tags = |tag: &str| vec![tag.to_owned()];
     let service = Service { tags: tags("live"), canary_tags: tags("canary"), ..service("web", vec![file_check(&dir)]) };
-    let mut assigned = allocation(JobType::Service, vec![web(service)]);
+    let mut assigned = allocation(JobType::Service, vec![web_task(service)]);
     assigned.allocation.deployment_status = Some(AllocDeploymentStatus { canary: true, ..Default::default() });
     let id = server.assign(assigned.clone());
-    assert_eq!(wait_state(&server, id, CheckState::Passing).await.tags[0].as_str(), "canary");
-    let before = reports(&server, id).len();
+    assert_eq!(wait_for_check_state(&server, id, CheckState::Passing).await.tags[0].as_str(), "canary");
+    let previous_count = service_reports(&server, id).len();
     assigned.allocation.deployment_status = None;
     server.assign(assigned.clone());
-    wait_for(&server, id, |all| all[0].tags[0].as_str() == "live").await;
+    wait_for_services(&server, id, |instances| instances[0].tags[0].as_str() == "live").await;
     let job = Arc::make_mut(assigned.job.as_mut().unwrap());
     job.task_groups[0].tasks[0].services[0].tags = tags("next");
     (job.version, assigned.allocation.job_version) = (1, 1);
     server.assign(assigned);
-    wait_for(&server, id, |all| all[0].tags[0].as_str() == "next").await;
-    let since = reports(&server, id).split_off(before);
-    assert!(since.len() == 2 && since.iter().all(|all| all[0].state() == CheckState::Passing), "{since:?}");
-    stop(&server, id, agent).await;
+    wait_for_services(&server, id, |instances| instances[0].tags[0].as_str() == "next").await;
+    let later_reports = service_reports(&server, id).split_off(previous_count);
+    assert!(
+        later_reports.len() == 2 && later_reports.iter().all(|instances| instances[0].state() == CheckState::Passing),
+        "{later_reports:?}"
+    );
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_the_agent_leaves_a_passing_service_passing() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+async fn passing_service_stays_passing_across_an_agent_restart() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     set_passing(&dir, true);
-    let id = server.assign(allocation(JobType::Service, vec![web(service("web", vec![file_check(&dir)]))]));
-    wait_state(&server, id, CheckState::Passing).await;
+    let id = server.assign(allocation(JobType::Service, vec![web_task(service("web", vec![file_check(&dir)]))]));
+    wait_for_check_state(&server, id, CheckState::Passing).await;
     let saved = dir.path().join(format!("client/allocations/{id}/hooks/alloc/checks"));
     let is_saved = || std::fs::read(&saved).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("passing"));
-    until("the check state to be persisted", is_saved).await;
+    wait_until("the check state to be persisted", is_saved).await;
     agent.crash().await;
-    let before = reports(&server, id).len();
-    let agent = Agent::start(&server, &dir).await;
-    until("a report of the new agent", || reports(&server, id).len() > before).await;
-    let since = reports(&server, id).split_off(before);
-    assert!(since.iter().all(|all| all.len() == 1 && all[0].state() == CheckState::Passing), "{since:?}");
+    let previous_count = service_reports(&server, id).len();
+    let agent = TestAgent::start(&server, &dir).await;
+    wait_until("a report of the new agent", || service_reports(&server, id).len() > previous_count).await;
+    let later_reports = service_reports(&server, id).split_off(previous_count);
+    assert!(
+        later_reports.iter().all(|instances| instances.len() == 1 && instances[0].state() == CheckState::Passing),
+        "{later_reports:?}"
+    );
     set_passing(&dir, false);
-    wait_state(&server, id, CheckState::Critical).await;
-    stop(&server, id, agent).await;
+    wait_for_check_state(&server, id, CheckState::Critical).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_that_begins_under_an_adopted_task_does_not_restart_it_and_reports_once() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    let mut assigned = allocation(JobType::Service, vec![script("web", "exec sleep 1000")]);
+async fn check_added_to_an_adopted_task_does_not_restart_it_and_reports_once() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let mut assigned = allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]);
     let id = server.assign(assigned.clone());
     server.wait_status(id, ClientStatus::Running).await;
     agent.crash().await;
     // This is what release 0.1 leaves behind: a job with a check, and no saved state of it.
-    let (check, runs) = counted_failure(&dir);
+    let (check, runs) = counting_failing_check(&dir);
     let check_restart = Some(CheckRestart { limit: 1, grace: millis(1), ignore_warnings: false });
     let task = &mut Arc::make_mut(assigned.job.as_mut().unwrap()).task_groups[0].tasks[0];
     task.services = vec![service("web", vec![ServiceCheck { check_restart, ..check }])];
     nomadd_client::store::Store::open(&dir.path().join("client")).unwrap().put_assigned(&assigned).unwrap();
     server.assign(assigned);
-    let agent = Agent::start(&server, &dir).await;
-    until("some runs of the check", || runs() >= 5).await;
-    let before = server.updates(id).len();
-    until("more runs of the check", || runs() >= 10).await;
-    assert_eq!(server.updates(id).len(), before, "a check that keeps its state is not reported");
+    let agent = TestAgent::start(&server, &dir).await;
+    wait_until("some runs of the check", || runs() >= 5).await;
+    let previous_count = server.updates(id).len();
+    wait_until("more runs of the check", || runs() >= 10).await;
+    assert_eq!(server.updates(id).len(), previous_count, "a check that keeps its state is not reported");
     let task = server.updates(id).pop().unwrap().task_states["web"].clone();
     assert_eq!((task.state, task.restarts), (TaskStatus::Running, 0));
-    stop(&server, id, agent).await;
+    stop_and_clean_up(&server, id, agent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_with_an_unknown_port_fails_its_task_with_the_label() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
+async fn unknown_service_port_fails_the_task_and_names_the_label() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
     let service = Service { port_label: "${NOMAD_TASK_NAME}".to_owned(), ..service("api", Vec::new()) };
-    let id = server.assign(allocation(JobType::Service, vec![web(service)]));
-    let events = messages(&server.wait_status(id, ClientStatus::Failed).await, "web");
+    let id = server.assign(allocation(JobType::Service, vec![web_task(service)]));
+    let events = event_messages(&server.wait_status(id, ClientStatus::Failed).await, "web");
     assert!(events.iter().any(|event| event.starts_with("service \"api\": port \"web\" is neither")), "{events:?}");
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_that_servers_could_not_store_are_sent_again() {
-    let (server, dir) = (Server::new(), TempDir::new());
-    let agent = Agent::start(&server, &dir).await;
-    server.defer_services(true);
-    let id = server.assign(allocation(JobType::Service, vec![web(service("web", Vec::new()))]));
-    let instance = wait_state(&server, id, CheckState::Passing).await;
-    server.defer_services(false);
-    until("the second report", || reports(&server, id).len() > 1).await;
-    assert_eq!(reports(&server, id).pop().unwrap(), [instance]);
-    stop(&server, id, agent).await;
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    server.set_defer_services(true);
+    let id = server.assign(allocation(JobType::Service, vec![web_task(service("web", Vec::new()))]));
+    let instance = wait_for_check_state(&server, id, CheckState::Passing).await;
+    server.set_defer_services(false);
+    wait_until("the second report", || service_reports(&server, id).len() > 1).await;
+    assert_eq!(service_reports(&server, id).pop().unwrap(), [instance]);
+    stop_and_clean_up(&server, id, agent).await;
 }

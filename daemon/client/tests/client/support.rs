@@ -51,48 +51,48 @@ impl Drop for TempDir {
 
 /// A fake server that the test controls.
 #[derive(Default)]
-pub struct Server {
-    state: Mutex<State>,
+pub struct FakeServer {
+    state: Mutex<FakeServerState>,
     changed: watch::Sender<u64>,
     /// The responses of other nodes to snapshot requests, in order. The last one repeats.
     snapshot_responses: watch::Sender<Vec<Vec<u8>>>,
     /// Whether the allocations of other nodes still run.
     peers_running: watch::Sender<bool>,
     /// An allocation that was lost before it started, and its predecessor on the same node.
-    lost: Mutex<Option<[AllocationId; 2]>>,
+    lost_peer_allocation: Mutex<Option<[AllocationId; 2]>>,
 }
 
 #[derive(Default)]
-struct State {
+struct FakeServerState {
     unreachable: bool,
-    founded: Time,
+    cluster_created_at: Time,
     allocations: BTreeMap<AllocationId, AssignedAllocation>,
     updates: Vec<AllocationUpdate>,
     subscribers: Vec<mpsc::Sender<Vec<u8>>>,
     /// The allocations omitted for the last subscriber, which already had them.
     omitted: Vec<AllocationId>,
     /// Control streams.
-    controls: Vec<mpsc::Sender<Vec<u8>>>,
+    control_streams: Vec<mpsc::Sender<Vec<u8>>>,
     registrations: u32,
     /// Whether services are dropped, as while some servers still run release 0.1.
     defers_services: bool,
 }
 
-impl State {
+impl FakeServerState {
     fn has_control_stream(&self) -> bool {
-        self.controls.iter().any(|control| !control.is_closed())
+        self.control_streams.iter().any(|control| !control.is_closed())
     }
 }
 
-impl Server {
+impl FakeServer {
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
     fn changed(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
-    fn push(state: &mut State, message: &NodeAllocations) {
-        let bytes = encode(&lean(message.clone())).unwrap();
+    fn broadcast(state: &mut FakeServerState, message: &NodeAllocations) {
+        let bytes = encode(&deduplicate_jobs(message.clone())).unwrap();
         // A subscriber that falls behind is dropped and must resubscribe.
         state.subscribers.retain(|subscriber| subscriber.try_send(bytes.clone()).is_ok());
     }
@@ -108,7 +108,7 @@ impl Server {
         for assigned in &changed {
             state.allocations.insert(assigned.allocation.id, assigned.clone());
         }
-        Self::push(&mut state, &NodeAllocations { index: 1, changed, ..NodeAllocations::default() });
+        Self::broadcast(&mut state, &NodeAllocations { index: 1, changed, ..NodeAllocations::default() });
     }
     /// Sets an allocation's desired status to stop.
     pub fn stop(&self, id: AllocationId) {
@@ -123,42 +123,42 @@ impl Server {
     pub fn remove(&self, id: AllocationId) {
         let mut state = self.state.lock().unwrap();
         state.allocations.remove(&id);
-        Self::push(&mut state, &NodeAllocations { index: 1, removed: vec![id], ..NodeAllocations::default() });
+        Self::broadcast(&mut state, &NodeAllocations { index: 1, removed: vec![id], ..NodeAllocations::default() });
     }
     /// Deletes an allocation without notifying the node, as while it was disconnected.
-    pub fn forget(&self, id: AllocationId) {
+    pub fn remove_without_notifying(&self, id: AllocationId) {
         self.state.lock().unwrap().allocations.remove(&id);
     }
     /// Sets the responses of other nodes to snapshot requests.
-    pub fn set_peer_responses(&self, answers: Vec<Vec<u8>>) {
-        self.snapshot_responses.send_replace(answers);
+    pub fn set_peer_responses(&self, responses: Vec<Vec<u8>>) {
+        self.snapshot_responses.send_replace(responses);
     }
     /// Sets whether the allocations of other nodes are still running.
-    pub fn set_peers_running(&self, run: bool) {
-        self.peers_running.send_replace(run);
+    pub fn set_peers_running(&self, running: bool) {
+        self.peers_running.send_replace(running);
     }
     /// Reports an allocation of another node as lost before it could replace `predecessor`.
-    pub fn set_lost_peer_allocation(&self, lost: AllocationId, before: AllocationId) {
-        *self.lost.lock().unwrap() = Some([lost, before]);
+    pub fn set_lost_peer_allocation(&self, lost: AllocationId, predecessor: AllocationId) {
+        *self.lost_peer_allocation.lock().unwrap() = Some([lost, predecessor]);
     }
     /// Whether the client is waiting for an allocation of another node.
     pub fn has_peer_waiters(&self) -> bool {
         self.peers_running.receiver_count() > 0
     }
     /// Sets the time at which the cluster was created.
-    pub fn founded_at(&self, time: Time) {
-        self.state.lock().unwrap().founded = time;
+    pub fn set_cluster_created_at(&self, time: Time) {
+        self.state.lock().unwrap().cluster_created_at = time;
     }
     /// Whether the node is subscribed to its allocations.
     pub fn is_subscribed(&self) -> bool {
         !self.state.lock().unwrap().subscribers.is_empty()
     }
     /// Sets whether responses report that services cannot be stored.
-    pub fn defer_services(&self, defers: bool) {
+    pub fn set_defer_services(&self, defers: bool) {
         self.state.lock().unwrap().defers_services = defers;
     }
     /// Sets whether the server responds.
-    pub fn reachable(&self, reachable: bool) {
+    pub fn set_reachable(&self, reachable: bool) {
         let mut state = self.state.lock().unwrap();
         state.unreachable = !reachable;
         if !reachable {
@@ -173,7 +173,7 @@ impl Server {
     pub async fn wait(
         &self,
         id: AllocationId,
-        what: &str,
+        description: &str,
         condition: impl Fn(&AllocationUpdate) -> bool,
     ) -> AllocationUpdate {
         let mut changed = self.changed.subscribe();
@@ -187,20 +187,20 @@ impl Server {
         };
         match tokio::time::timeout(Duration::from_secs(60), check).await {
             Ok(update) => update,
-            Err(_) => panic!("timed out waiting for {what}: {:#?}", self.updates(id).last()),
+            Err(_) => panic!("timed out waiting for {description}: {:#?}", self.updates(id).last()),
         }
     }
     pub async fn wait_status(&self, id: AllocationId, status: ClientStatus) -> AllocationUpdate {
         self.wait(id, status.as_str(), |update| update.client_status == status).await
     }
     /// The number of allocations whose last update has this status.
-    pub fn count(&self, status: ClientStatus) -> usize {
+    pub fn count_with_status(&self, status: ClientStatus) -> usize {
         let state = self.state.lock().unwrap();
         let mut last = BTreeMap::new();
         for update in &state.updates {
             last.insert(update.id, update.client_status);
         }
-        last.values().filter(|known| **known == status).count()
+        last.values().filter(|last_status| **last_status == status).count()
     }
     /// Whether the node has a control stream open.
     pub fn has_control_stream(&self) -> bool {
@@ -220,14 +220,14 @@ impl Server {
 }
 
 #[async_trait]
-impl Service for Server {
+impl Service for FakeServer {
     async fn call(&self, _: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         let mut state = self.state.lock().unwrap();
         if state.unreachable {
             return Err(RpcError::Unreachable);
         }
         let heartbeat_ttl = nomadd_model::Duration::from_secs(1);
-        let answer = match method {
+        let response = match method {
             Method::NodeRegister => {
                 decode::<NodeRegisterRequest>(request)?;
                 // Real servers do this when the node appears to have moved.
@@ -235,15 +235,15 @@ impl Service for Server {
                     return Err(RpcError::Refused("another agent is the node".to_owned()));
                 }
                 state.registrations += 1;
-                encode(&NodeRegisterResponse { index: 1, heartbeat_ttl, reported: 0 })?
+                encode(&NodeRegisterResponse { index: 1, heartbeat_ttl, last_sequence: 0 })?
             }
-            Method::NodeHeartbeat => encode(&NodeHeartbeatResponse { index: 1, heartbeat_ttl, unknown: false })?,
+            Method::NodeHeartbeat => encode(&NodeHeartbeatResponse { index: 1, heartbeat_ttl, node_unknown: false })?,
             Method::NodeUpdateAllocations => {
                 let request: NodeAllocationUpdateRequest = decode(request)?;
                 state.updates.extend(request.updates);
                 encode(&NodeAllocationUpdateResponse {
                     index: 1,
-                    reported: request.number,
+                    last_sequence: request.sequence,
                     services_deferred: state.defers_services,
                 })?
             }
@@ -251,7 +251,7 @@ impl Service for Server {
         };
         drop(state);
         self.changed();
-        Ok(answer)
+        Ok(response)
     }
 
     async fn subscribe(
@@ -266,19 +266,26 @@ impl Service for Server {
             return Err(RpcError::Unreachable);
         }
         if method == Method::NodeControl {
-            state.controls.push(updates);
+            state.control_streams.push(updates);
             return Ok(());
         }
-        let NodeAllocationsRequest { known, .. } = decode(request)?;
-        let (same, changed): (Vec<_>, Vec<_>) = state.allocations.values().cloned().partition(|assigned| {
-            let found = &assigned.allocation;
-            known.contains(&KnownAllocation::of(found, found.client_status))
+        let NodeAllocationsRequest { known_allocations, .. } = decode(request)?;
+        let (unchanged, changed): (Vec<_>, Vec<_>) = state.allocations.values().cloned().partition(|assigned| {
+            let allocation = &assigned.allocation;
+            known_allocations.contains(&KnownAllocation::new(allocation, allocation.client_status))
         });
-        state.omitted = same.iter().map(|assigned| assigned.allocation.id).collect();
-        let same = state.omitted.clone();
-        let founded = state.founded;
-        let message = NodeAllocations { index: 1, full: true, changed, same, founded, ..NodeAllocations::default() };
-        drop(updates.try_send(encode(&lean(message))?));
+        state.omitted = unchanged.iter().map(|assigned| assigned.allocation.id).collect();
+        let unchanged = state.omitted.clone();
+        let cluster_created_at = state.cluster_created_at;
+        let message = NodeAllocations {
+            index: 1,
+            full: true,
+            changed,
+            unchanged,
+            cluster_created_at,
+            ..NodeAllocations::default()
+        };
+        drop(updates.try_send(encode(&deduplicate_jobs(message))?));
         state.subscribers.push(updates);
         Ok(())
     }
@@ -286,41 +293,46 @@ impl Service for Server {
     /// Simulates other agents' API: allocation queries respond once the allocations have stopped, and snapshots once
     /// responses are set.
     async fn tunnel(&self, _: &Peer, _: TunnelHello, mut stream: Tunnel) -> Result<(), RpcError> {
-        let (snapshot_responses, mut peers_running, lost) =
-            (self.snapshot_responses.clone(), self.peers_running.subscribe(), *self.lost.lock().unwrap());
+        let (snapshot_responses, mut peers_running, lost) = (
+            self.snapshot_responses.clone(),
+            self.peers_running.subscribe(),
+            *self.lost_peer_allocation.lock().unwrap(),
+        );
         tokio::spawn(async move {
             let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n") {
                 let Ok(byte) = stream.read_u8().await else { return };
                 request.push(byte);
             }
-            drop(peers_running.wait_for(|run| !run).await);
-            let mut answer = http(br#"{"ClientStatus":"complete"}"#);
-            if let Some([lost, before]) = lost
+            drop(peers_running.wait_for(|running| !running).await);
+            let mut response = http_response(br#"{"ClientStatus":"complete"}"#);
+            if let Some([lost, predecessor]) = lost
                 && request.starts_with(format!("GET /v1/allocation/{lost}?").as_bytes())
             {
-                answer = http(format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{before}"}}"#).as_bytes());
+                response = http_response(
+                    format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{predecessor}"}}"#).as_bytes(),
+                );
             }
             if request.starts_with(b"GET /v1/client/") {
-                drop(snapshot_responses.subscribe().wait_for(|answers| !answers.is_empty()).await);
-                snapshot_responses.send_modify(|answers| {
-                    answer = if answers.len() > 1 { answers.remove(0) } else { answers[0].clone() };
+                drop(snapshot_responses.subscribe().wait_for(|responses| !responses.is_empty()).await);
+                snapshot_responses.send_modify(|responses| {
+                    response = if responses.len() > 1 { responses.remove(0) } else { responses[0].clone() };
                 });
             }
-            drop(stream.write_all(&answer).await);
+            drop(stream.write_all(&response).await);
         });
         Ok(())
     }
 }
 
 /// An HTTP response of another agent.
-pub fn http(body: &[u8]) -> Vec<u8> {
+pub fn http_response(body: &[u8]) -> Vec<u8> {
     [format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()
 }
 
 /// Moves the jobs of a message into its job table, which has each job once.
-fn lean(mut message: NodeAllocations) -> NodeAllocations {
-    for job in message.changed.iter_mut().filter_map(|received| received.job.take()) {
+fn deduplicate_jobs(mut message: NodeAllocations) -> NodeAllocations {
+    for job in message.changed.iter_mut().filter_map(|assigned| assigned.job.take()) {
         let encoded = Bytes(encode(&*job).unwrap());
         if !message.jobs.contains(&encoded) {
             message.jobs.push(encoded);
@@ -329,20 +341,20 @@ fn lean(mut message: NodeAllocations) -> NodeAllocations {
     message
 }
 
-/// A client with its own directories, which `Agent::crash` leaves for the next one.
-pub struct Agent {
+/// A client with its own directories, which `TestAgent::crash` leaves for the next one.
+pub struct TestAgent {
     pub client: Client,
     runtime: Runtime,
 }
 
-impl Agent {
-    pub async fn start(server: &Arc<Server>, dir: &TempDir) -> Self {
+impl TestAgent {
+    pub async fn start(server: &Arc<FakeServer>, dir: &TempDir) -> Self {
         Self::start_with(server, dir, |_| ()).await
     }
-    pub async fn start_with(server: &Arc<Server>, dir: &TempDir, change: impl FnOnce(&mut ClientConfig)) -> Self {
+    pub async fn start_with(server: &Arc<FakeServer>, dir: &TempDir, change: impl FnOnce(&mut ClientConfig)) -> Self {
         let mut config = ClientConfig::dev(dir.path());
         config.cgroup_parent = "nomadd-client-tests.slice".to_owned();
-        config.executor = executor();
+        config.executor = executor_binary();
         change(&mut config);
         let runtime = Runtime::real(2);
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
@@ -358,14 +370,14 @@ impl Agent {
                 started => break started.unwrap(),
             }
         };
-        client.registered().await;
+        client.wait_until_registered().await;
         Self { client, runtime }
     }
     /// Opens the control stream.
-    pub fn offer(&self, server: &Arc<Server>) {
+    pub fn open_control_stream(&self, server: &Arc<FakeServer>) {
         let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
         let serve: TunnelHandler = Arc::new(|_| Box::pin(async {}));
-        self.client.offer(Arc::new(InProcess::new(service)), serve);
+        self.client.serve_control_stream(Arc::new(InProcess::new(service)), serve);
     }
     /// Stops the agent like SIGKILL: nothing more is sent or written.
     pub async fn crash(self) {
@@ -375,15 +387,15 @@ impl Agent {
 }
 
 /// The executor that was built with the tests.
-fn executor() -> Option<PathBuf> {
-    let program = std::env::current_exe().unwrap();
-    let executor_path = program.parent()?.parent()?.join("nomadd-executor");
+fn executor_binary() -> Option<PathBuf> {
+    let test_binary = std::env::current_exe().unwrap();
+    let executor_path = test_binary.parent()?.parent()?.join("nomadd-executor");
     assert!(executor_path.is_file(), "build it first: cargo build -p nomadd-executor");
     Some(executor_path)
 }
 
 /// A task of raw_exec that runs a shell script.
-pub fn script(name: &str, script: &str) -> Task {
+pub fn script_task(name: &str, script: &str) -> Task {
     let mut task = Task { name: name.into(), driver: "raw_exec".to_owned(), ..Task::default() };
     task.config = json!({"command": "/bin/sh", "args": ["-c", script]}).as_object().unwrap().clone();
     task.kill_timeout = nomadd_model::Duration::from_secs(5);
@@ -394,10 +406,10 @@ pub fn script(name: &str, script: &str) -> Task {
 
 /// An allocation of a job with these tasks.
 pub fn allocation(kind: JobType, tasks: Vec<Task>) -> AssignedAllocation {
-    assigned(kind, tasks, |_, _| ())
+    allocation_with(kind, tasks, |_, _| ())
 }
 
-pub fn assigned(
+pub fn allocation_with(
     kind: JobType,
     tasks: Vec<Task>,
     change: impl FnOnce(&mut TaskGroup, &mut Allocation),
@@ -439,15 +451,15 @@ pub fn assigned(
 }
 
 /// The display messages of a task's events.
-pub fn messages(update: &AllocationUpdate, task: &str) -> Vec<String> {
+pub fn event_messages(update: &AllocationUpdate, task: &str) -> Vec<String> {
     update.task_states[task].events.iter().map(nomadd_model::TaskEvent::display_message).collect()
 }
 
 /// Polls until a condition holds.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

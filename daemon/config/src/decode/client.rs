@@ -9,8 +9,8 @@ impl Decoder {
         let enabled = block.flag("enabled", false) || development;
         let join = self.join(block);
         let reserved = block.block("reserved");
-        self.one_of(block, "preferred_address_family", &["", "ipv4", "ipv6"]);
-        self.one_of(block, "supervisor", &["auto", "systemd", "direct"]);
+        self.check_one_of(block, "preferred_address_family", &["", "ipv4", "ipv6"]);
+        self.check_one_of(block, "supervisor", &["auto", "systemd", "direct"]);
         let (min_port, max_port) =
             (self.port(block, "min_dynamic_port", 20_000), self.port(block, "max_dynamic_port", 32_000));
         if min_port > max_port {
@@ -20,7 +20,7 @@ impl Decoder {
             );
         }
         let mut host_volumes = BTreeMap::new();
-        for (name, volume) in block.named("host_volume") {
+        for (name, volume) in block.labeled_blocks("host_volume") {
             match volume.path("path").filter(|path| path.is_absolute()) {
                 Some(path) => {
                     host_volumes.insert(name.clone(), HostVolume { path, read_only: volume.flag("read_only", false) });
@@ -32,7 +32,7 @@ impl Decoder {
             }
         }
         let host_networks = block
-            .named("host_network")
+            .labeled_blocks("host_network")
             .map(|(name, network)| {
                 let interface = network.text_or("interface", "");
                 // A template without a result is kept unexpanded. It then matches no interface, whereas an empty name
@@ -46,12 +46,13 @@ impl Decoder {
                 (name.clone(), network)
             })
             .collect();
-        let amount = |decoder: &mut Self, block: Block<'_>, key: &str| decoder.integer(block, key, 0, 0..=i64::MAX);
+        let non_negative =
+            |decoder: &mut Self, block: Block<'_>, key: &str| decoder.integer(block, key, 0, 0..=i64::MAX);
         // In development mode, a nearly full laptop disk should not trigger garbage collection.
         let min_gc_threshold = if development { 99.0 } else { 0.0 };
         Client {
             enabled,
-            servers: block.texts("servers"),
+            servers: block.strings("servers"),
             join,
             state_dir: block.path("state_dir"),
             alloc_dir: block.path("alloc_dir"),
@@ -73,20 +74,20 @@ impl Decoder {
                 text => text.unwrap_or(if development { "lo" } else { "" }).to_owned(),
             },
             preferred_address_family: block.text_or("preferred_address_family", "").to_ascii_lowercase(),
-            network_speed: amount(self, block, "network_speed"),
-            cpu_total_compute: amount(self, block, "cpu_total_compute"),
-            memory_total_mb: amount(self, block, "memory_total_mb"),
-            disk_total_mb: amount(self, block, "disk_total_mb"),
-            disk_free_mb: amount(self, block, "disk_free_mb"),
+            network_speed: non_negative(self, block, "network_speed"),
+            cpu_total_compute: non_negative(self, block, "cpu_total_compute"),
+            memory_total_mb: non_negative(self, block, "memory_total_mb"),
+            disk_total_mb: non_negative(self, block, "disk_total_mb"),
+            disk_free_mb: non_negative(self, block, "disk_free_mb"),
             reservable_cores: block.text_or("reservable_cores", ""),
             max_kill_timeout: block.duration("max_kill_timeout", seconds(30)),
             min_dynamic_port: min_port,
             max_dynamic_port: max_port,
             reserved: Reserved {
-                cpu: amount(self, reserved, "cpu").unsigned_abs(),
+                cpu: non_negative(self, reserved, "cpu").unsigned_abs(),
                 cores: reserved.text_or("cores", ""),
-                memory_mb: amount(self, reserved, "memory").unsigned_abs(),
-                disk_mb: amount(self, reserved, "disk").unsigned_abs(),
+                memory_mb: non_negative(self, reserved, "memory").unsigned_abs(),
+                disk_mb: non_negative(self, reserved, "disk").unsigned_abs(),
                 ports: self.reserved_ports(reserved),
             },
             gc: ClientGc {
@@ -115,7 +116,7 @@ impl Decoder {
             cgroup_parent: self.cgroup_parent(block),
             supervisor: block.text_or("supervisor", "auto"),
             journal: block.flag("journal", true),
-            node_max_allocs: amount(self, block, "node_max_allocs"),
+            node_max_allocs: non_negative(self, block, "node_max_allocs"),
         }
     }
 
@@ -174,7 +175,7 @@ impl Decoder {
         };
         let bridge_name = text("bridge_network_name", "nomad");
         // Linux limits interface names to 15 bytes.
-        let is_name_byte = |letter: u8| letter.is_ascii_graphic() && !b"/:".contains(&letter);
+        let is_name_byte = |byte: u8| byte.is_ascii_graphic() && !b"/:".contains(&byte);
         if bridge_name.len() > 15
             || !bridge_name.bytes().all(is_name_byte)
             || matches!(bridge_name.as_str(), "." | "..")
@@ -205,7 +206,7 @@ impl Decoder {
             bridge_subnet,
             bridge_subnet6,
             hairpin: block.flag("bridge_network_hairpin_mode", false),
-            wildcard: block.flag("bind_wildcard_default_host_network", true),
+            bind_wildcard: block.flag("bind_wildcard_default_host_network", true),
         }
     }
 }

@@ -8,15 +8,15 @@ use super::*;
 const MAX_RECURSORS: usize = 8;
 
 impl Decoder {
-    pub(super) fn discovery(&mut self, top: Block<'_>) -> Discovery {
-        let block = top.block("discovery");
+    pub(super) fn discovery(&mut self, root: Block<'_>) -> Discovery {
+        let block = root.block("discovery");
         // An external Consul agent needs the default ports for itself.
         let external_consul =
-            top.block("consul").block("default").text("address").is_some_and(|address| !address.is_empty());
+            root.block("consul").block("default").text("address").is_some_and(|address| !address.is_empty());
         let default = |port| (!external_consul).then(|| SocketAddr::from(([127, 0, 0, 1], port)));
         let dns = self.listener(block, "dns_address", default(8600));
         let mut consul_api = self.listener(block, "consul_api_address", default(8500));
-        let tls = top.block("tls");
+        let tls = root.block("tls");
         if tls.flag("http", false) && tls.flag("verify_https_client", false) {
             if consul_api.is_some() && block.entry("consul_api_address").is_some() {
                 let message = "\"consul_api_address\" would serve the catalog without the client certificate that \
@@ -48,7 +48,7 @@ impl Decoder {
     }
 
     fn recursors(&mut self, block: Block<'_>) -> Vec<SocketAddr> {
-        let (texts, position) = (block.texts("recursors"), block.position("recursors"));
+        let (texts, position) = (block.strings("recursors"), block.position("recursors"));
         if texts.len() > MAX_RECURSORS {
             self.error(
                 position,
@@ -71,7 +71,7 @@ impl Decoder {
         let denylist = ["function_denylist", "function_blacklist"].into_iter().find(|key| block.entry(key).is_some());
         let unbounded = (Duration(0), Duration(i64::MAX));
         TemplateSettings {
-            function_denylist: denylist.map_or(defaults.function_denylist, |key| block.texts(key)),
+            function_denylist: denylist.map_or(defaults.function_denylist, |key| block.strings(key)),
             disable_file_sandbox: block.flag("disable_file_sandbox", false),
             wait: self.wait_range(block, "wait", defaults.wait),
             wait_bounds: block.entry("wait_bounds").map(|_| self.wait_range(block, "wait_bounds", unbounded)),

@@ -31,40 +31,40 @@ const ALWAYS_TRUE: [(&str, &str); 5] = [
 ];
 
 impl Decoder {
-    pub(super) fn warn_of_ineffective_keys(&mut self, top: Block<'_>, config: &Config) {
+    pub(super) fn warn_about_ineffective_keys(&mut self, root: Block<'_>, config: &Config) {
         for (path, reason) in ALWAYS_TRUE {
-            let (block, key) = top.parent_of(path);
+            let (block, key) = root.parent_of(path);
             if !block.flag(key, true) {
                 self.warn(block.position(key), format!("{path:?} = false has no effect: {reason}"));
             }
         }
-        self.check_disabled_blocks(top, config);
-        self.check_dependent_keys(top, config);
-        self.check_client_options(top.block("client").block("options"));
+        self.check_disabled_blocks(root, config);
+        self.check_dependent_keys(root, config);
+        self.check_client_options(root.block("client").block("options"));
     }
 
     /// A block with settings but without its `enabled` key is probably a mistake. `enabled = false` is deliberate.
-    fn check_disabled_blocks(&mut self, top: Block<'_>, config: &Config) {
+    fn check_disabled_blocks(&mut self, root: Block<'_>, config: &Config) {
         // Without any role this is a fragment, and another file may enable the block.
         if !config.server.enabled && !config.client.enabled {
             return;
         }
         let roles = [("server", config.server.enabled), ("client", config.client.enabled), ("acl", config.acl.enabled)];
-        let disabled = roles.into_iter().filter(|(_, enabled)| !enabled).map(|(name, _)| (name, top.block(name)));
-        for (name, block) in disabled.chain(top.named("vault").map(|(_, block)| ("vault", block))) {
+        let disabled = roles.into_iter().filter(|(_, enabled)| !enabled).map(|(name, _)| (name, root.block(name)));
+        for (name, block) in disabled.chain(root.labeled_blocks("vault").map(|(_, block)| ("vault", block))) {
             if block.entry("enabled").is_none() && block.keys().next().is_some() {
                 let message = format!("the {name:?} block has no effect on this agent without enabled = true");
-                self.warn(top.position(name), message);
+                self.warn(root.position(name), message);
             }
         }
-        if !config.server.enabled && top.entry("autopilot").is_some() {
-            self.warn(top.position("autopilot"), "the \"autopilot\" block has no effect on a client".to_owned());
+        if !config.server.enabled && root.entry("autopilot").is_some() {
+            self.warn(root.position("autopilot"), "the \"autopilot\" block has no effect on a client".to_owned());
         }
     }
 
-    fn check_dependent_keys(&mut self, top: Block<'_>, config: &Config) {
-        let (client, tls, discovery) = (top.block("client"), &config.tls, &config.discovery);
-        let is_true = |key: &str| top.block("discovery").flag(key, false);
+    fn check_dependent_keys(&mut self, root: Block<'_>, config: &Config) {
+        let (client, tls, discovery) = (root.block("client"), &config.tls, &config.discovery);
+        let is_true = |key: &str| root.block("discovery").flag(key, false);
         let rules: [(bool, &[&str], &str); 9] = [
             (
                 config.log.file.is_none(),
@@ -106,34 +106,34 @@ impl Decoder {
         ];
         for (_, paths, reason) in rules.into_iter().filter(|(applies, ..)| *applies) {
             for path in paths {
-                let (block, key) = top.parent_of(path);
+                let (block, key) = root.parent_of(path);
                 if block.entry(key).is_some() {
                     self.warn(block.position(key), format!("{path:?} has no effect {reason}"));
                 }
             }
         }
         if config.consul.is_none() {
-            let consul = top.block("consul").block("default");
+            let consul = root.block("consul").block("default");
             let keys = ["token", "auth", "timeout", "ssl", "verify_ssl", "ca_file", "cert_file", "key_file"];
             for key in keys.into_iter().filter(|key| consul.entry(key).is_some()) {
                 self.warn(consul.position(key), format!("\"consul.{key}\" has no effect without \"consul.address\""));
             }
         }
-        for name in top.block("consul").keys().filter(|name| *name != "default") {
+        for name in root.block("consul").keys().filter(|name| *name != "default") {
             let message =
                 format!("the consul block named {name:?} has no effect: only the cluster \"default\" is used");
-            self.warn(top.block("consul").position(name), message);
+            self.warn(root.block("consul").position(name), message);
         }
     }
 
     fn check_client_options(&mut self, options: Block<'_>) {
         for name in options.keys().filter(|name| !CLIENT_OPTIONS.contains(name)) {
-            let advice = match nomadd_text::nearest(name, CLIENT_OPTIONS) {
+            let hint = match nomadd_text::nearest(name, CLIENT_OPTIONS) {
                 Some(suggestion) => format!("; did you mean {suggestion:?}?"),
                 None if name.starts_with("docker.") => "; configure the driver in plugin \"docker\"".to_owned(),
                 None => String::new(),
             };
-            self.warn(options.position(name), format!("the client option {name:?} has no effect{advice}"));
+            self.warn(options.position(name), format!("the client option {name:?} has no effect{hint}"));
         }
         let key = "driver.raw_exec.enable";
         if let Some(value) = options.text(key).filter(|value| !matches!(*value, "1" | "true" | "0" | "false")) {

@@ -34,11 +34,12 @@ impl Decoder {
         let (label, policy) = (block.block("label"), block.block("content_security_policy"));
         let mut content_security_policy = BTreeMap::new();
         for (key, name, default) in DIRECTIVES {
-            let mut sources = policy.texts(key);
+            let mut sources = policy.strings(key);
             let is_valid =
                 |source: &&String| source.bytes().all(|byte| byte.is_ascii_graphic() && !b";,".contains(&byte));
             if let Some(source) = sources.iter().find(|source| !is_valid(source)) {
-                let message = format!("{key:?}: {source:?} is not a single source; list each source as a separate string");
+                let message =
+                    format!("{key:?}: {source:?} is not a single source; list each source as a separate string");
                 self.error(policy.position(key), message);
             }
             if sources.is_empty() {
@@ -62,7 +63,7 @@ impl Decoder {
         let enabled = block.flag("enabled", false);
         let identity = block.block("default_identity");
         let default_identity = identity.0.map(|_| DefaultIdentity {
-            audience: identity.texts("aud"),
+            audience: identity.strings("aud"),
             ttl: self.non_negative_duration(identity, "ttl", Duration(0)),
             env: identity.flag("env", false),
             file: identity.flag("file", false),
@@ -113,7 +114,7 @@ impl Decoder {
 
     pub(super) fn artifact(&mut self, block: Block<'_>) -> Artifact {
         let variables = block.text("set_environment_variables").unwrap_or_default().split(',');
-        let extra_paths = block.texts("filesystem_isolation_extra_paths");
+        let extra_paths = block.strings("filesystem_isolation_extra_paths");
         if let Some(rule) = extra_paths.iter().find(|rule| !is_path_rule(rule)) {
             let message = format!(
                 "\"filesystem_isolation_extra_paths\": {rule:?} must be d or f, one or more of the letters rwxc, and an absolute path, such as \"d:r:/etc/pki\""
@@ -204,7 +205,7 @@ pub(super) fn parse_size(text: &str) -> Option<u64> {
     let unit = unit.strip_suffix('b').unwrap_or(unit);
     let (prefix, base) =
         unit.strip_suffix('i').filter(|prefix| !prefix.is_empty()).map_or((unit, 1000_f64), |prefix| (prefix, 1024.0));
-    let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == prefix)?;
-    let bytes = number.parse::<f64>().ok()? * base.powi(power as i32);
+    let exponent = ["", "k", "m", "g", "t", "p"].iter().position(|candidate| *candidate == prefix)?;
+    let bytes = number.parse::<f64>().ok()? * base.powi(exponent as i32);
     (bytes < i64::MAX as f64).then_some(bytes as u64)
 }

@@ -11,7 +11,7 @@ impl Decoder {
         const HOUR: i64 = 3600;
         let scheduler = block.block("default_scheduler_config");
         let preemption = scheduler.block("preemption_config");
-        self.one_of(scheduler, "scheduler_algorithm", &["binpack", "spread"]);
+        self.check_one_of(scheduler, "scheduler_algorithm", &["binpack", "spread"]);
         let enabled = block.flag("enabled", false) || development;
         let join = self.join(block);
         // With join addresses and no `bootstrap_expect`, a server waits to join an existing cluster.
@@ -89,13 +89,13 @@ impl Decoder {
     pub(super) fn join(&mut self, block: Block<'_>) -> Join {
         let server_join = block.block("server_join");
         let mut join = Join {
-            start: block.texts("start_join"),
-            retry: block.texts("retry_join"),
+            start: block.strings("start_join"),
+            retry: block.strings("retry_join"),
             retry_max: self.integer(block, "retry_max", 0, 0..=1_000_000).unsigned_abs(),
             retry_interval: block.duration("retry_interval", seconds(30)),
         };
-        join.start.extend(server_join.texts("start_join"));
-        join.retry.extend(server_join.texts("retry_join"));
+        join.start.extend(server_join.strings("start_join"));
+        join.retry.extend(server_join.strings("retry_join"));
         join.retry_max = self.integer(server_join, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
         join.retry_interval = server_join.duration("retry_interval", join.retry_interval);
         let position_of =
@@ -132,7 +132,7 @@ impl Decoder {
 
     fn enabled_schedulers(&mut self, block: Block<'_>) -> Vec<String> {
         let (known, unknown): (Vec<String>, Vec<String>) =
-            block.texts("enabled_schedulers").into_iter().partition(|name| SCHEDULERS.contains(&name.as_str()));
+            block.strings("enabled_schedulers").into_iter().partition(|name| SCHEDULERS.contains(&name.as_str()));
         for name in unknown {
             let message =
                 format!("\"enabled_schedulers\": {name:?} is ignored; the schedulers are {}", SCHEDULERS.join(", "));

@@ -51,10 +51,10 @@ impl Decoder {
         if let Some((_, version)) = TlsVersion::ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
             return *version;
         }
-        let known = TlsVersion::ALL.map(|(name, _)| name).join(", ");
+        let supported = TlsVersion::ALL.map(|(name, _)| name).join(", ");
         self.error(
             block.position("tls_min_version"),
-            format!("\"tls.tls_min_version\": {text:?} is not supported; use one of {known}"),
+            format!("\"tls.tls_min_version\": {text:?} is not supported; use one of {supported}"),
         );
         TlsVersion::default()
     }
@@ -68,16 +68,16 @@ impl Decoder {
             // Nomad omits the hash from the names of the two ChaCha20 suites.
             let full_name =
                 if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.to_owned() };
-            match CIPHER_SUITES.iter().find(|known| **known == full_name) {
-                Some(known) => suites.push(*known),
+            match CIPHER_SUITES.iter().find(|supported| **supported == full_name) {
+                Some(supported) => suites.push(*supported),
                 None => unknown.push(name),
             }
         }
         if !unknown.is_empty() {
-            let (unknown, known) = (unknown.join(", "), CIPHER_SUITES.join(", "));
+            let (unknown, supported) = (unknown.join(", "), CIPHER_SUITES.join(", "));
             self.error(
                 block.position("tls_cipher_suites"),
-                format!("\"tls.tls_cipher_suites\": {unknown} is not supported; use {known}"),
+                format!("\"tls.tls_cipher_suites\": {unknown} is not supported; use {supported}"),
             );
         }
         suites
@@ -95,14 +95,14 @@ impl Decoder {
             );
             seconds(5)
         };
-        let (https_handshake, rpc_handshake) =
+        let (https_handshake_timeout, rpc_handshake_timeout) =
             (handshake("https_handshake_timeout"), handshake("rpc_handshake_timeout"));
         let range = 0..=1_000_000;
         Limits {
-            http_connections: self.integer(block, "http_max_conns_per_client", 100, range.clone()) as usize,
-            https_handshake,
-            rpc_connections: self.integer(block, "rpc_max_conns_per_client", 0, range) as usize,
-            rpc_handshake,
+            http_max_conns_per_client: self.integer(block, "http_max_conns_per_client", 100, range.clone()) as usize,
+            https_handshake_timeout,
+            rpc_max_conns_per_client: self.integer(block, "rpc_max_conns_per_client", 0, range) as usize,
+            rpc_handshake_timeout,
         }
     }
 }

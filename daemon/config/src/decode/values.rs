@@ -62,37 +62,37 @@ const JOIN_KEYS: [&str; 7] = [
 ];
 
 impl Decoder {
-    pub(super) fn check_values(&mut self, top: Block<'_>, config: &Config) {
-        self.check_paths(top);
-        self.check_durations(top);
-        self.check_peer_addresses(top);
+    pub(super) fn check_values(&mut self, root: Block<'_>, config: &Config) {
+        self.check_paths(root);
+        self.check_durations(root);
+        self.check_peer_addresses(root);
         if config.server.enabled && config.mode == Mode::Configured {
-            self.check_listeners(top.block("ports"), config);
+            self.check_listeners(root.block("ports"), config);
         }
-        if top.block("server").number("max_heartbeats_per_second").is_some_and(|rate| rate <= 0.0) {
+        if root.block("server").number("max_heartbeats_per_second").is_some_and(|rate| rate <= 0.0) {
             let message = "\"server.max_heartbeats_per_second\" must be positive; the default, 50, is used";
-            self.warn(top.block("server").position("max_heartbeats_per_second"), message.to_owned());
+            self.warn(root.block("server").position("max_heartbeats_per_second"), message.to_owned());
         }
         if config.client.enabled {
-            self.check_node(top.block("client"));
-            self.check_capacity(top.block("client"));
-            self.check_host_networks(top.block("client"));
+            self.check_node(root.block("client"));
+            self.check_capacity(root.block("client"));
+            self.check_host_networks(root.block("client"));
         }
     }
 
-    fn check_paths(&mut self, top: Block<'_>) {
+    fn check_paths(&mut self, root: Block<'_>) {
         let mut keys: Vec<(String, Block<'_>, &str)> = Vec::new();
         for path in PATH_KEYS {
-            let (block, key) = top.parent_of(path);
+            let (block, key) = root.parent_of(path);
             keys.push((path.to_owned(), block, key));
         }
         for service in ["consul", "vault"] {
-            for (_, block) in top.named(service) {
+            for (_, block) in root.labeled_blocks(service) {
                 let names = ["ca_file", "ca_path", "cert_file", "key_file"];
                 keys.extend(names.map(|key| (format!("{service}.{key}"), block, key)));
             }
         }
-        let client = top.block("client");
+        let client = root.block("client");
         let cni_paths = client.text("cni_path").unwrap_or_default().split(':');
         let values = keys.iter().filter_map(|(name, block, key)| Some((name.as_str(), *block, *key, block.text(key)?)));
         for (name, block, key, value) in
@@ -110,14 +110,14 @@ impl Decoder {
         }
     }
 
-    fn check_durations(&mut self, top: Block<'_>) {
+    fn check_durations(&mut self, root: Block<'_>) {
         let rules = [
             (&INTERVAL_KEYS[..], Duration(1), "must be positive"),
             (&THRESHOLD_KEYS[..], Duration(0), "must not be negative"),
         ];
         for (paths, min, rule) in rules {
             for path in paths {
-                let (block, key) = top.parent_of(path);
+                let (block, key) = root.parent_of(path);
                 let value = block.duration(key, min);
                 if value < min {
                     self.warn(
@@ -129,10 +129,10 @@ impl Decoder {
         }
     }
 
-    fn check_peer_addresses(&mut self, top: Block<'_>) {
+    fn check_peer_addresses(&mut self, root: Block<'_>) {
         for path in JOIN_KEYS {
-            let (block, key) = top.parent_of(path);
-            for (index, text) in block.texts(key).iter().enumerate() {
+            let (block, key) = root.parent_of(path);
+            for (index, text) in block.strings(key).iter().enumerate() {
                 let is_lookup = text.starts_with("exec:") || text.starts_with("exec=") || text.contains("provider=");
                 // The entry is not quoted, because a URL may contain a password.
                 if !is_lookup && !is_host_and_port(text) {
@@ -145,7 +145,7 @@ impl Decoder {
                 }
             }
         }
-        let advertise = top.block("advertise");
+        let advertise = root.block("advertise");
         for key in ["http", "rpc", "serf"] {
             let Some(text) = advertise.text(key).filter(|text| !text.is_empty() && !text.contains("{{")) else {
                 continue;
@@ -164,12 +164,16 @@ impl Decoder {
         let serf = config.serf.get(..1).unwrap_or_default();
         let listeners = [("http", &config.http[..]), ("rpc", &config.rpc[..]), ("serf", serf)];
         for (index, (first, addresses)) in listeners.iter().enumerate() {
-            for (second, others) in &listeners[index + 1..] {
-                let Some(shared) = addresses.iter().find(|a| others.iter().any(|b| overlap(**a, *b))) else { continue };
+            for (second, other_addresses) in &listeners[index + 1..] {
+                let Some(conflict) =
+                    addresses.iter().find(|a| other_addresses.iter().any(|b| addresses_overlap(**a, *b)))
+                else {
+                    continue;
+                };
                 let key = if ports.entry(second).is_some() { second } else { first };
                 let message = format!(
                     "\"ports.{first}\" and \"ports.{second}\" are both {}; give each listener its own port",
-                    shared.port()
+                    conflict.port()
                 );
                 self.error(ports.position(key), message);
             }
@@ -185,9 +189,9 @@ impl Decoder {
             }
         }
         let pool = client.text("node_pool").unwrap_or_default();
-        let is_name =
+        let is_valid_name =
             pool.len() <= 128 && pool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-        if !is_name || pool == "all" {
+        if !is_valid_name || pool == "all" {
             let message = format!(
                 "a node cannot register in \"client.node_pool\" = {pool:?}; use a name other than \"all\" with up to \
                  128 letters, digits, dashes and underscores"
@@ -231,7 +235,7 @@ impl Decoder {
     }
 
     fn check_host_networks(&mut self, client: Block<'_>) {
-        for (name, network) in client.named("host_network") {
+        for (name, network) in client.labeled_blocks("host_network") {
             let cidr = network.text("cidr").unwrap_or_default();
             if cidr.is_empty() && network.text("interface").is_none_or(str::is_empty) {
                 let message = format!("host_network {name:?} matches no address; set \"cidr\" or \"interface\"");
@@ -248,8 +252,10 @@ impl Decoder {
 }
 
 /// Port 0 never overlaps, because the kernel picks a free port for it.
-fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
-    let covers = |wide: SocketAddr, other: SocketAddr| wide.ip().is_unspecified() && wide.is_ipv4() == other.is_ipv4();
+fn addresses_overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers = |wildcard: SocketAddr, other: SocketAddr| {
+        wildcard.ip().is_unspecified() && wildcard.is_ipv4() == other.is_ipv4()
+    };
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
 }
 
@@ -258,8 +264,8 @@ fn is_host_and_port(text: &str) -> bool {
         return true;
     }
     let (host, port) = text.split_once(':').unwrap_or((text, "1"));
-    let is_name = !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
-    is_name && port.parse::<u16>().is_ok()
+    let is_valid_name = !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
+    is_valid_name && port.parse::<u16>().is_ok()
 }
 
 fn is_core_list(text: &str) -> bool {

@@ -5,7 +5,7 @@ use super::*;
 const BOTH_ROLES: &str = "data_dir = \"/opt/nomad\"\nserver { enabled = true }\nclient { enabled = true }\n";
 
 fn load_with(text: &str) -> Result<Loaded, Problems> {
-    loaded(&[("a.hcl", BOTH_ROLES), ("b.hcl", text)], "")
+    load_files(&[("a.hcl", BOTH_ROLES), ("b.hcl", text)], "")
 }
 
 fn only_warning(text: &str) -> String {
@@ -15,7 +15,7 @@ fn only_warning(text: &str) -> String {
 }
 
 #[test]
-fn a_sound_configuration_has_no_warnings() {
+fn valid_configuration_has_no_warnings() {
     let text = r#"
         server { retry_join = ["a.example", "10.0.0.1:4648", "[::1]:4648", "fd00::1", "exec:cat /etc/peers"] }
         client { options { "driver.raw_exec.enable" = "1" } host_network "lan" { cidr = "10.0.0.0/8, fd00::/8" } }
@@ -26,7 +26,7 @@ fn a_sound_configuration_has_no_warnings() {
 }
 
 #[test]
-fn a_relative_path_is_accepted_with_a_warning_that_resolves_it() {
+fn relative_path_warning_shows_the_resolved_path() {
     let resolved = format!("{:?}", std::env::current_dir().unwrap().join("here"));
     for (text, key) in [
         (r#"server { data_dir = "here" }"#, "server.data_dir"),
@@ -42,7 +42,7 @@ fn a_relative_path_is_accepted_with_a_warning_that_resolves_it() {
 }
 
 #[test]
-fn keys_without_effect_and_doubtful_values_draw_one_warning() {
+fn ineffective_keys_and_suspicious_values_cause_one_warning() {
     for (text, expected) in [
         ("client { no_host_uuid = false }", "\"client.no_host_uuid\" = false has no effect"),
         ("log_rotate_bytes = 5", "has no effect without \"log_file\""),
@@ -68,16 +68,16 @@ fn keys_without_effect_and_doubtful_values_draw_one_warning() {
 }
 
 #[test]
-fn a_driver_setting_that_a_later_file_drops_draws_a_warning() {
+fn warns_when_a_later_file_drops_a_driver_setting() {
     let plugin = |setting: &str| format!("plugin \"raw_exec\" {{ config {{ {setting} }} }}");
     let (first, second) = (plugin("denied_host_uids = \"0\""), plugin("enabled = true"));
-    let warnings = loaded(&[("a.hcl", SERVER), ("b.hcl", &first), ("c.hcl", &second)], "").unwrap().warnings;
+    let warnings = load_files(&[("a.hcl", SERVER), ("b.hcl", &first), ("c.hcl", &second)], "").unwrap().warnings;
     let warning = warnings[0].to_string();
     assert!(warning.starts_with("b.hcl:1:") && warning.contains("\"denied_host_uids\" has no effect"), "{warning}");
 }
 
 #[test]
-fn values_with_which_the_agent_cannot_start_are_rejected_with_their_position() {
+fn fatal_values_are_rejected_with_their_position() {
     for (text, expected) in [
         ("ports { http = 4647 }", "\"ports.http\" and \"ports.rpc\" are both 4647"),
         (r#"client { reservable_cores = "0..3" }"#, "must be a list of cores"),
@@ -93,7 +93,7 @@ fn values_with_which_the_agent_cannot_start_are_rejected_with_their_position() {
 }
 
 #[test]
-fn server_limits_and_case_insensitive_values_reach_the_configuration() {
+fn decodes_server_limits_and_case_insensitive_values() {
     let text = r#"
         server {
           job_max_count       = 200000

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use nomadd_model::{KvEntry, KvWrite};
 
-use crate::catalog::Blocking;
+use crate::catalog::BlockingQuery;
 
 /// The agent's access to the servers, on behalf of a caller. An empty token is the anonymous one.
 #[async_trait]
@@ -18,7 +18,7 @@ pub trait Backend: Send + Sync + 'static {
         token: &str,
         key: &str,
         recurse: bool,
-        blocking: Option<Blocking>,
+        blocking: Option<BlockingQuery>,
     ) -> Result<KvListing, BackendError>;
     /// Writes; `false` means that a check-and-set index did not match.
     async fn write_kv(&self, token: &str, write: KvWrite) -> Result<bool, BackendError>;

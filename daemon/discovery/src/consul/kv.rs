@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::backend::{Backend, KvListing};
 use super::query::Query;
-use super::{ApiError, ApiResponse, SESSIONS_HINT, with_index};
+use super::{ApiError, ApiResponse, SESSIONS_HINT, response_with_index};
 
 /// How long a caller may take to send a value.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,23 +27,23 @@ pub(super) async fn serve(
     if key.len() > MAX_KV_KEY_BYTES {
         return Err(ApiError::BadRequest(format!("a key may have at most {MAX_KV_KEY_BYTES} bytes")));
     }
-    if query.session {
+    if query.uses_session {
         return Err(ApiError::Unsupported("a lock on a key (acquire, release)".to_owned(), SESSIONS_HINT));
     }
     let is_read = matches!(*method, Method::GET | Method::HEAD);
-    let is_tree = if is_read { query.recurse || query.keys } else { query.recurse && method == Method::DELETE };
-    if key.is_empty() && !is_tree {
+    let is_recursive = if is_read { query.recurse || query.keys } else { query.recurse && method == Method::DELETE };
+    if key.is_empty() && !is_recursive {
         return Err(ApiError::BadRequest("Missing key name".to_owned()));
     }
     if is_read {
-        return Ok(respond(key, query, backend.read_kv(&query.token, key, is_tree, query.blocking).await?));
+        return Ok(read_response(key, query, backend.read_kv(&query.token, key, is_recursive, query.blocking).await?));
     }
     let (operation, value) = match *method {
         Method::PUT => (KvOperation::Set, read_value(body).await?),
-        Method::DELETE if is_tree && query.cas.is_some() => {
+        Method::DELETE if is_recursive && query.cas.is_some() => {
             return Err(ApiError::BadRequest("Conflicting flags: cas cannot be combined with recurse".to_owned()));
         }
-        Method::DELETE if is_tree => (KvOperation::DeleteTree, Vec::new()),
+        Method::DELETE if is_recursive => (KvOperation::DeleteTree, Vec::new()),
         Method::DELETE => (KvOperation::Delete, Vec::new()),
         _ => return Err(ApiError::MethodNotAllowed(method.clone())),
     };
@@ -63,17 +63,19 @@ async fn read_value(body: Incoming) -> Result<Vec<u8>, ApiError> {
     }
 }
 
-fn respond(key: &str, query: &Query, KvListing { index, entries }: KvListing) -> ApiResponse {
+fn read_response(key: &str, query: &Query, KvListing { index, entries }: KvListing) -> ApiResponse {
     match &entries[..] {
         // Consul returns an empty list when the keys of an empty store are listed.
         [] if !(query.keys && key.is_empty()) => {
-            let mut response = with_index(index, Vec::new());
+            let mut response = response_with_index(index, Vec::new());
             *response.status_mut() = StatusCode::NOT_FOUND;
             response
         }
-        _ if query.keys => with_index(index, json!(keys(&entries, key, &query.separator)).to_string().into()),
+        _ if query.keys => {
+            response_with_index(index, json!(list_keys(&entries, key, &query.separator)).to_string().into())
+        }
         [entry] if query.raw && !query.recurse => {
-            let mut response = with_index(index, entry.value.0.0.clone());
+            let mut response = response_with_index(index, entry.value.0.0.clone());
             // A browser must not run a stored value as a page.
             let headers = response.headers_mut();
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -81,23 +83,23 @@ fn respond(key: &str, query: &Query, KvListing { index, entries }: KvListing) ->
             headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
             response
         }
-        _ => with_index(index, entries.iter().map(view).collect::<Value>().to_string().into()),
+        _ => response_with_index(index, entries.iter().map(entry_json).collect::<Value>().to_string().into()),
     }
 }
 
 /// The keys, each truncated after the first separator that follows the prefix.
-fn keys<'a>(entries: &'a [KvEntry], prefix: &str, separator: &str) -> Vec<&'a str> {
-    let cut = |entry: &'a KvEntry| {
+fn list_keys<'a>(entries: &'a [KvEntry], prefix: &str, separator: &str) -> Vec<&'a str> {
+    let truncate = |entry: &'a KvEntry| {
         let found =
             entry.key.get(prefix.len()..).filter(|_| !separator.is_empty()).and_then(|rest| rest.find(separator));
-        found.map_or(&*entry.key, |at| &entry.key[..prefix.len() + at + separator.len()])
+        found.map_or(&*entry.key, |offset| &entry.key[..prefix.len() + offset + separator.len()])
     };
-    let mut keys: Vec<&str> = entries.iter().map(cut).collect();
+    let mut keys: Vec<&str> = entries.iter().map(truncate).collect();
     keys.dedup();
     keys
 }
 
-fn view(entry: &KvEntry) -> Value {
+fn entry_json(entry: &KvEntry) -> Value {
     let KvEntry { lock_index, key, flags, value, create_index, modify_index } = entry;
     let value = (!value.0.0.is_empty()).then(|| STANDARD.encode(&value.0.0));
     json!({

@@ -6,7 +6,7 @@ use nomadd_filter::Filter;
 use serde::Serialize;
 
 use super::ApiError;
-use crate::catalog::Blocking;
+use crate::catalog::BlockingQuery;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
@@ -15,7 +15,7 @@ const MAX_WAIT: Duration = Duration::from_secs(600);
 /// from a server. There is no `Debug`, because of the token.
 #[derive(Default)]
 pub struct Query {
-    pub blocking: Option<Blocking>,
+    pub blocking: Option<BlockingQuery>,
     pub datacenter: Option<String>,
     pub filter: Option<Filter>,
     pub near: Option<String>,
@@ -30,7 +30,7 @@ pub struct Query {
     pub flags: u64,
     pub cas: Option<u64>,
     /// Whether the request acquires or releases a lock.
-    pub session: bool,
+    pub uses_session: bool,
 }
 
 impl Query {
@@ -51,7 +51,7 @@ impl Query {
                 "recurse" => query.recurse = true,
                 "keys" => query.keys = true,
                 "raw" => query.raw = true,
-                "acquire" | "release" => query.session = true,
+                "acquire" | "release" => query.uses_session = true,
                 // An empty index must not turn a conditional write into an unconditional one.
                 "cas" => query.cas = Some(value.parse().map_err(|_| invalid("a whole number"))?),
                 _ if value.is_empty() => {}
@@ -60,8 +60,9 @@ impl Query {
                 "token" => query.token = value,
                 "index" => index = value.parse().map_err(|_| invalid("a whole number"))?,
                 "wait" => {
-                    let given = nomadd_model::Duration::parse(&value).map_err(|_| invalid("a duration such as 60s"))?;
-                    wait = if given.0 > 0 { given.to_std().min(MAX_WAIT) } else { DEFAULT_WAIT };
+                    let requested =
+                        nomadd_model::Duration::parse(&value).map_err(|_| invalid("a duration such as 60s"))?;
+                    wait = if requested.0 > 0 { requested.to_std().min(MAX_WAIT) } else { DEFAULT_WAIT };
                 }
                 "dc" => query.datacenter = Some(value),
                 "near" => query.near = Some(value),
@@ -79,7 +80,7 @@ impl Query {
                 _ => {}
             }
         }
-        query.blocking = (index > 0).then_some(Blocking { index, wait });
+        query.blocking = (index > 0).then_some(BlockingQuery { index, wait });
         Ok(query)
     }
 

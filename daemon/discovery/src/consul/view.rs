@@ -112,7 +112,7 @@ pub struct NodeServices<'a> {
 }
 
 impl<'a> Node<'a> {
-    pub fn of(node: &'a CatalogNode) -> Self {
+    pub fn new(node: &'a CatalogNode) -> Self {
         let CatalogNode { id, name, address, datacenter, meta, alive: _ } = node;
         let tagged_addresses = [("lan", address.as_str()), ("wan", address.as_str())].into();
         Self { id: *id, node: name, address, datacenter, tagged_addresses, meta }
@@ -120,7 +120,7 @@ impl<'a> Node<'a> {
 }
 
 impl<'a> Service<'a> {
-    pub fn of(entry: InstanceWithNode<'a>) -> Self {
+    pub fn new(entry: InstanceWithNode<'a>) -> Self {
         let instance = entry.instance;
         let extras = || instance.extras.iter();
         let meta = extras().flat_map(|extras| &extras.meta).map(|(key, value)| (key.as_str(), value.as_str()));
@@ -150,7 +150,7 @@ impl<'a> Service<'a> {
 
 impl<'a> Check<'a> {
     /// The check by which Consul's clients learn that a node is down.
-    pub fn of_node(node: &'a CatalogNode) -> Self {
+    pub fn for_node(node: &'a CatalogNode) -> Self {
         let (status, output) = match node.alive {
             true => (CheckState::Passing, "The node sends heartbeats"),
             false => (CheckState::Critical, "The node is down or disconnected"),
@@ -169,7 +169,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    pub fn of_instance(InstanceWithNode { instance, node }: InstanceWithNode<'a>) -> impl Iterator<Item = Self> {
+    pub fn for_instance(InstanceWithNode { instance, node }: InstanceWithNode<'a>) -> impl Iterator<Item = Self> {
         instance.checks.iter().zip(1..).map(move |(InstanceCheck { name, kind, state, output }, number): (_, usize)| {
             Self {
                 node: &node.name,
@@ -188,16 +188,16 @@ impl<'a> Check<'a> {
 }
 
 impl<'a> ServiceEntry<'a> {
-    pub fn of(entry: InstanceWithNode<'a>) -> Self {
-        let checks = [Check::of_node(entry.node)].into_iter().chain(Check::of_instance(entry)).collect();
-        Self { node: Node::of(entry.node), service: Service::of(entry), checks }
+    pub fn new(entry: InstanceWithNode<'a>) -> Self {
+        let checks = [Check::for_node(entry.node)].into_iter().chain(Check::for_instance(entry)).collect();
+        Self { node: Node::new(entry.node), service: Service::new(entry), checks }
     }
 }
 
 impl<'a> CatalogService<'a> {
-    pub fn of(entry: InstanceWithNode<'a>) -> Self {
-        let Node { id, node, address, datacenter, tagged_addresses, meta } = Node::of(entry.node);
-        let service = Service::of(entry);
+    pub fn new(entry: InstanceWithNode<'a>) -> Self {
+        let Node { id, node, address, datacenter, tagged_addresses, meta } = Node::new(entry.node);
+        let service = Service::new(entry);
         Self {
             id,
             node,
@@ -221,7 +221,7 @@ impl<'a> CatalogService<'a> {
 }
 
 impl<'a> NodeServices<'a> {
-    pub fn of(node: &'a CatalogNode, services: Vec<Service<'a>>) -> Self {
-        Self { node: Node::of(node), services: services.into_iter().map(|service| (service.id, service)).collect() }
+    pub fn new(node: &'a CatalogNode, services: Vec<Service<'a>>) -> Self {
+        Self { node: Node::new(node), services: services.into_iter().map(|service| (service.id, service)).collect() }
     }
 }

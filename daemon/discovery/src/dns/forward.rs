@@ -36,62 +36,64 @@ type Exchange = Arc<OnceCell<Option<Vec<u8>>>>;
 #[derive(Debug, Default)]
 pub(crate) struct Forwarder {
     /// `None` means the servers of `/etc/resolv.conf`.
-    configured: Option<Vec<SocketAddr>>,
+    configured_recursors: Option<Vec<SocketAddr>>,
     /// The agent's own listener, which is never queried.
-    own_address: Option<SocketAddr>,
+    listen_address: Option<SocketAddr>,
     host_servers: tokio::sync::Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     in_flight: Mutex<HashMap<QueryKey, Exchange>>,
 }
 
 /// Removes an exchange from the table when the query that started it is answered or cancelled.
-struct Registration<'a>(&'a Forwarder, QueryKey);
+struct InFlightGuard<'a>(&'a Forwarder, QueryKey);
 
-impl Drop for Registration<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.in_flight.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
     }
 }
 
 impl Forwarder {
-    pub fn new(configured: Option<Vec<SocketAddr>>, own_address: Option<SocketAddr>) -> Self {
-        Self { configured, own_address, ..Self::default() }
+    pub fn new(configured_recursors: Option<Vec<SocketAddr>>, listen_address: Option<SocketAddr>) -> Self {
+        Self { configured_recursors, listen_address, ..Self::default() }
     }
 
     /// The response of the first recursor that has one. The packet has a complete header.
     pub async fn forward(&self, packet: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let key = (transport, packet[2..].to_vec());
-        let (exchange, _registration) = {
+        let (exchange, _guard) = {
             let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
             match in_flight.get(&key) {
                 Some(exchange) => (Arc::clone(exchange), None),
                 None if in_flight.len() >= MAX_IN_FLIGHT => return None,
-                None => (Arc::clone(in_flight.entry(key.clone()).or_default()), Some(Registration(self, key))),
+                None => (Arc::clone(in_flight.entry(key.clone()).or_default()), Some(InFlightGuard(self, key))),
             }
         };
-        let mut response = exchange.get_or_init(|| self.ask_recursors(packet, transport)).await.clone()?;
+        let mut response = exchange.get_or_init(|| self.query_recursors(packet, transport)).await.clone()?;
         response[..2].copy_from_slice(&packet[..2]);
         Some(response)
     }
 
-    async fn ask_recursors(&self, packet: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let (mut query, mut last) = (packet.to_vec(), None);
-        for recursor in self.recursors().await.into_iter().filter(|recursor| Some(*recursor) != self.own_address) {
+    async fn query_recursors(&self, packet: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let (mut query, mut last_response) = (packet.to_vec(), None);
+        for recursor in self.recursors().await.into_iter().filter(|recursor| Some(*recursor) != self.listen_address) {
             // Other callers share the response, so the ID must not be one that a caller can choose or predict.
             getrandom::fill(&mut query[..2]).ok()?;
             match tokio::time::timeout(RECURSOR_TIMEOUT, exchange(recursor, &query, transport)).await {
-                Ok(Ok(response)) if matches!(code(&response), ResponseCode::ServFail | ResponseCode::Refused) => {
-                    last = Some(response);
+                Ok(Ok(response))
+                    if matches!(response_code(&response), ResponseCode::ServFail | ResponseCode::Refused) =>
+                {
+                    last_response = Some(response);
                 }
                 Ok(Ok(response)) => return Some(response),
                 Ok(Err(error)) => tracing::debug!(%recursor, %error, "a DNS recursor failed"),
                 Err(_) => tracing::debug!(%recursor, "a DNS recursor timed out"),
             }
         }
-        last
+        last_response
     }
 
     async fn recursors(&self) -> Vec<SocketAddr> {
-        if let Some(configured) = &self.configured {
+        if let Some(configured) = &self.configured_recursors {
             return configured.clone();
         }
         let mut cached = self.host_servers.lock().await;
@@ -99,14 +101,14 @@ impl Forwarder {
             Some((read_at, servers)) if read_at.elapsed() < RESOLV_CONF_TTL => servers.clone(),
             _ => {
                 let text = tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default();
-                cached.insert((Instant::now(), name_servers(&String::from_utf8_lossy(&text)))).1.clone()
+                cached.insert((Instant::now(), parse_name_servers(&String::from_utf8_lossy(&text)))).1.clone()
             }
         }
     }
 }
 
 /// The response code in a complete header.
-pub fn code(response: &[u8]) -> ResponseCode {
+pub fn response_code(response: &[u8]) -> ResponseCode {
     ResponseCode::from_low(response[3] & 0x0f)
 }
 
@@ -118,8 +120,9 @@ async fn exchange(recursor: SocketAddr, query: &[u8], transport: Transport) -> i
         let response = read_frame(&mut stream).await?;
         return if matches(&response) { Ok(response) } else { Err(io::ErrorKind::InvalidData.into()) };
     }
-    let any: IpAddr = if recursor.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let bind_address: IpAddr =
+        if recursor.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((bind_address, 0)).await?;
     if recursor.is_ipv4() {
         socket.set_ttl(FORWARDED_TTL.into())?;
     }
@@ -135,7 +138,7 @@ async fn exchange(recursor: SocketAddr, query: &[u8], transport: Transport) -> i
 }
 
 /// The name servers of a `resolv.conf`. Without any, the C library queries the local host.
-fn name_servers(text: &str) -> Vec<SocketAddr> {
+fn parse_name_servers(text: &str) -> Vec<SocketAddr> {
     let addresses = text.lines().filter_map(|line| {
         let mut words = line.split_ascii_whitespace();
         words.next().filter(|word| *word == "nameserver").and(words.next())?.parse().ok()

@@ -41,7 +41,7 @@ pub enum Lookup {
     /// An address that is spelled out in the name.
     Address(IpAddr),
     /// A name that has only other names below it. NXDOMAIN would deny those too (RFC 8020).
-    Empty,
+    EmptyNonTerminal,
     Unknown,
 }
 
@@ -50,31 +50,31 @@ pub fn parse(name: &Name) -> Option<(Zone, Lookup)> {
     let last = name.iter().next_back()?;
     let zone =
         [Zone::Consul, Zone::Nomad].into_iter().find(|zone| last.eq_ignore_ascii_case(zone.label().as_bytes()))?;
-    let owned: Vec<String> = name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
-    let labels: Vec<&str> = owned[..owned.len() - 1].iter().map(String::as_str).collect();
+    let lowercase: Vec<String> = name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
+    let labels: Vec<&str> = lowercase[..lowercase.len() - 1].iter().map(String::as_str).collect();
     let lookup = match (zone, labels.as_slice()) {
         (_, []) => Lookup::Apex,
         (_, ["ns"]) => Lookup::NameServer,
         (_, [hex, "addr"] | [hex, "addr", _]) if from_hex(hex).is_some() => {
             from_hex(hex).map_or(Lookup::Unknown, Lookup::Address)
         }
-        (Zone::Consul, [front @ .., "service"]) => service(front, None, None),
-        (Zone::Consul, [front @ .., "node"]) => node(front, None),
-        (Zone::Consul, [front @ .., "service", datacenter]) => service(front, Some(datacenter), None),
-        (Zone::Consul, [front @ .., "node", datacenter]) => node(front, Some(datacenter)),
+        (Zone::Consul, [prefix @ .., "service"]) => service_lookup(prefix, None, None),
+        (Zone::Consul, [prefix @ .., "node"]) => node_lookup(prefix, None),
+        (Zone::Consul, [prefix @ .., "service", datacenter]) => service_lookup(prefix, Some(datacenter), None),
+        (Zone::Consul, [prefix @ .., "node", datacenter]) => node_lookup(prefix, Some(datacenter)),
         (Zone::Consul, [name, tag, rest @ ..]) if name.starts_with('_') && tag.starts_with('_') && rest.len() < 2 => {
-            service(&[name, tag], rest.first().copied(), None)
+            service_lookup(&[name, tag], rest.first().copied(), None)
         }
-        (Zone::Nomad, [front @ .., "service", namespace]) => service(front, None, Some(namespace)),
-        (_, [_] | ["addr", _]) => Lookup::Empty,
+        (Zone::Nomad, [prefix @ .., "service", namespace]) => service_lookup(prefix, None, Some(namespace)),
+        (_, [_] | ["addr", _]) => Lookup::EmptyNonTerminal,
         _ => Lookup::Unknown,
     };
     Some((zone, lookup))
 }
 
-fn service(labels: &[&str], datacenter: Option<&str>, namespace: Option<&str>) -> Lookup {
+fn service_lookup(labels: &[&str], datacenter: Option<&str>, namespace: Option<&str>) -> Lookup {
     let (name, tag) = match labels {
-        [] => return Lookup::Empty,
+        [] => return Lookup::EmptyNonTerminal,
         [name, tag] if name.starts_with('_') && tag.starts_with('_') => {
             (&name[1..], Some(&tag[1..]).filter(|tag| *tag != "tcp").map(str::to_owned))
         }
@@ -84,9 +84,9 @@ fn service(labels: &[&str], datacenter: Option<&str>, namespace: Option<&str>) -
     Lookup::Service { name: name.to_owned(), tag, datacenter, namespace }
 }
 
-fn node(labels: &[&str], datacenter: Option<&str>) -> Lookup {
+fn node_lookup(labels: &[&str], datacenter: Option<&str>) -> Lookup {
     match labels {
-        [] => Lookup::Empty,
+        [] => Lookup::EmptyNonTerminal,
         _ => Lookup::Node { name: labels.join("."), datacenter: datacenter.map(str::to_owned) },
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_of_a_name_is_understood() {
+    fn parses_every_name_form() {
         let lookup = |text: &str| parse(&Name::from_ascii(text).unwrap()).map(|(_, lookup)| lookup);
         let web = |tag: Option<&str>, datacenter: Option<&str>, namespace: Option<&str>| Lookup::Service {
             name: "web".into(),
@@ -135,7 +135,7 @@ mod tests {
             ("web.service.prod.nomad.", web(None, None, Some("prod"))),
             ("a.lan.node.consul.", Lookup::Node { name: "a.lan".into(), datacenter: None }),
             ("0a000001.addr.dc1.consul.", Lookup::Address([10, 0, 0, 1].into())),
-            ("service.consul.", Lookup::Empty),
+            ("service.consul.", Lookup::EmptyNonTerminal),
             ("web.query.consul.", Lookup::Unknown),
             ("consul.", Lookup::Apex),
         ] {

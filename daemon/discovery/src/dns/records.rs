@@ -9,7 +9,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use nomadd_model::{CatalogNode, CheckState, DataValue};
 
 use super::name::{Lookup, Zone, to_hex};
-use crate::catalog::{Identity, InstanceWithNode, is_in};
+use crate::catalog::{AgentIdentity, InstanceWithNode, is_in_datacenter};
 
 /// The maximum length in bytes of one string of a TXT record.
 const MAX_TXT_STRING: usize = 255;
@@ -17,14 +17,14 @@ const MAX_TXT_STRING: usize = 255;
 /// A query, and everything besides catalog data that its answer depends on.
 pub struct Question<'a> {
     pub name: &'a Name,
-    pub kind: RecordType,
+    pub record_type: RecordType,
     /// The maximum number of records in the answer section.
     pub limit: usize,
     /// Decides the order of instances.
     pub seed: u64,
     /// The serial number of the zones.
     pub serial: u32,
-    pub identity: &'a Identity,
+    pub identity: &'a AgentIdentity,
 }
 
 /// The code and sections of a response.
@@ -41,7 +41,7 @@ impl Answer {
         Self { code, ..Self::default() }
     }
 
-    fn of(answers: impl IntoIterator<Item = Record>) -> Self {
+    fn from_records(answers: impl IntoIterator<Item = Record>) -> Self {
         Self { answers: answers.into_iter().collect(), ..Self::default() }
     }
 }
@@ -50,28 +50,31 @@ impl Question<'_> {
     /// The answer for a name in one of the agent's zones.
     pub fn answer(&self, zone: Zone, lookup: &Lookup, value: &DataValue) -> Answer {
         let found = match lookup {
-            Lookup::Apex => Some(self.apex(zone)),
-            Lookup::NameServer => Some(Answer::of(self.host(&self.identity.address))),
-            Lookup::Address(address) => Some(Answer::of(self.address(*address))),
+            Lookup::Apex => Some(self.apex_answer(zone)),
+            Lookup::NameServer => Some(Answer::from_records(self.host_record(&self.identity.address))),
+            Lookup::Address(address) => Some(Answer::from_records(self.address_record(*address))),
             Lookup::Service { tag, datacenter, .. } => {
                 let mut instances =
-                    InstanceWithNode::all(value, self.identity.foreign_datacenter(datacenter.as_deref()));
+                    InstanceWithNode::list(value, self.identity.datacenter_filter(datacenter.as_deref()));
                 instances.retain(|entry| {
                     entry.state() != CheckState::Critical && tag.as_ref().is_none_or(|tag| entry.has_tag(tag))
                 });
                 shuffle(&mut instances, self.seed);
-                (!instances.is_empty()).then(|| match self.kind {
-                    RecordType::SRV => self.srv_records(zone, &instances),
-                    _ => self.addresses(&instances),
+                (!instances.is_empty()).then(|| match self.record_type {
+                    RecordType::SRV => self.srv_answer(zone, &instances),
+                    _ => self.address_answer(&instances),
                 })
             }
             Lookup::Node { name, datacenter } => {
-                let datacenter = self.identity.foreign_datacenter(datacenter.as_deref());
-                let named = value.nodes.iter().filter(|node| node.name.eq_ignore_ascii_case(name));
+                let datacenter = self.identity.datacenter_filter(datacenter.as_deref());
+                let matching_nodes = value.nodes.iter().filter(|node| node.name.eq_ignore_ascii_case(name));
                 // A reinstalled host has two nodes with the same name until the old one is garbage-collected.
-                named.filter(|node| is_in(node, datacenter)).max_by_key(|node| node.alive).map(|node| self.node(node))
+                matching_nodes
+                    .filter(|node| is_in_datacenter(node, datacenter))
+                    .max_by_key(|node| node.alive)
+                    .map(|node| self.node_answer(node))
             }
-            Lookup::Empty => Some(Answer::default()),
+            Lookup::EmptyNonTerminal => Some(Answer::default()),
             Lookup::Unknown => None,
         };
         let mut answer = found.unwrap_or_else(|| Answer::error(ResponseCode::NXDomain));
@@ -82,97 +85,107 @@ impl Question<'_> {
     }
 
     /// The name of the node, or else the service, at an address.
-    pub fn reverse(&self, address: IpAddr, value: &DataValue) -> Option<Answer> {
-        let is_at = |text: &str| text.parse() == Ok(address);
-        let name = match value.nodes.iter().filter(|node| is_at(&node.address)).max_by_key(|node| node.alive) {
-            Some(node) => join(&[&node.name, "node", &node.datacenter, "consul"]),
-            None => join(&[&value.instances.iter().find(|one| is_at(&one.address))?.name, "service", "consul"]),
+    pub fn reverse_answer(&self, address: IpAddr, value: &DataValue) -> Option<Answer> {
+        let matches_address = |text: &str| text.parse() == Ok(address);
+        let name = match value.nodes.iter().filter(|node| matches_address(&node.address)).max_by_key(|node| node.alive)
+        {
+            Some(node) => join_name(&[&node.name, "node", &node.datacenter, "consul"]),
+            None => join_name(&[
+                &value.instances.iter().find(|instance| matches_address(&instance.address))?.name,
+                "service",
+                "consul",
+            ]),
         };
-        Some(Answer::of([record(self.name.clone(), RData::PTR(PTR(name?)))]))
+        Some(Answer::from_records([uncached_record(self.name.clone(), RData::PTR(PTR(name?)))]))
     }
 
-    fn wants(&self, kind: RecordType) -> bool {
-        self.kind == kind || self.kind == RecordType::ANY
+    fn accepts_type(&self, kind: RecordType) -> bool {
+        self.record_type == kind || self.record_type == RecordType::ANY
     }
 
-    fn address(&self, address: IpAddr) -> Option<Record> {
+    fn address_record(&self, address: IpAddr) -> Option<Record> {
         let data = RData::from(address);
-        self.wants(data.record_type()).then(|| record(self.name.clone(), data))
+        self.accepts_type(data.record_type()).then(|| uncached_record(self.name.clone(), data))
     }
 
     /// An address record for an IP address, or an alias for a host name.
-    fn host(&self, text: &str) -> Option<Record> {
+    fn host_record(&self, text: &str) -> Option<Record> {
         match text.parse() {
-            Ok(address) => self.address(address),
-            Err(_) => Some(record(self.name.clone(), RData::CNAME(CNAME(join(&[text])?)))),
+            Ok(address) => self.address_record(address),
+            Err(_) => Some(uncached_record(self.name.clone(), RData::CNAME(CNAME(join_name(&[text])?)))),
         }
     }
 
-    fn addresses(&self, instances: &[InstanceWithNode<'_>]) -> Answer {
+    fn address_answer(&self, instances: &[InstanceWithNode<'_>]) -> Answer {
         let mut seen = HashSet::with_capacity(instances.len());
         let addresses = instances.iter().filter_map(|entry| entry.address().parse::<IpAddr>().ok());
-        let records = addresses.filter(|address| seen.insert(*address)).filter_map(|address| self.address(address));
-        let answer = Answer::of(records.take(self.limit));
+        let records =
+            addresses.filter(|address| seen.insert(*address)).filter_map(|address| self.address_record(address));
+        let answer = Answer::from_records(records.take(self.limit));
         // An alias must be the only record of its name (RFC 1034, section 3.6.2).
         match seen.is_empty() {
-            true => Answer::of(instances.iter().find_map(|entry| self.host(entry.address()))),
+            true => Answer::from_records(instances.iter().find_map(|entry| self.host_record(entry.address()))),
             false => answer,
         }
     }
 
-    fn srv_records(&self, zone: Zone, instances: &[InstanceWithNode<'_>]) -> Answer {
-        let (mut answer, mut seen, mut glued) = (Answer::default(), HashSet::new(), HashSet::new());
+    fn srv_answer(&self, zone: Zone, instances: &[InstanceWithNode<'_>]) -> Answer {
+        let (mut answer, mut seen, mut glue_added) = (Answer::default(), HashSet::new(), HashSet::new());
         let distinct = instances.iter().filter(|entry| seen.insert((entry.address(), entry.instance.port)));
         for entry in distinct.take(self.limit) {
             let address = entry.address().parse::<IpAddr>().ok();
             let target = match address {
-                Some(address) => join(&[&to_hex(address), "addr", &entry.node.datacenter, zone.label()]),
-                None => join(&[entry.address()]),
+                Some(address) => join_name(&[&to_hex(address), "addr", &entry.node.datacenter, zone.label()]),
+                None => join_name(&[entry.address()]),
             };
             let Some(target) = target else { continue };
-            if let Some(address) = address.filter(|address| glued.insert((*address, &entry.node.datacenter))) {
-                answer.additionals.push(record(target.clone(), address.into()));
+            if let Some(address) = address.filter(|address| glue_added.insert((*address, &entry.node.datacenter))) {
+                answer.additionals.push(uncached_record(target.clone(), address.into()));
             }
             let (passing, warning) = entry.weights();
             let weight = if entry.state() == CheckState::Passing { passing } else { warning };
-            let location = SRV::new(1, u16::try_from(weight).unwrap_or(u16::MAX), entry.instance.port, target);
-            answer.answers.push(record(self.name.clone(), RData::SRV(location)));
+            let srv = SRV::new(1, u16::try_from(weight).unwrap_or(u16::MAX), entry.instance.port, target);
+            answer.answers.push(uncached_record(self.name.clone(), RData::SRV(srv)));
         }
         answer
     }
 
-    fn node(&self, node: &CatalogNode) -> Answer {
-        let meta = node.meta.iter().filter(|_| self.wants(RecordType::TXT)).filter_map(|(key, value)| {
+    fn node_answer(&self, node: &CatalogNode) -> Answer {
+        let meta = node.meta.iter().filter(|_| self.accepts_type(RecordType::TXT)).filter_map(|(key, value)| {
             let text = format!("{key}={value}");
-            Some(record(self.name.clone(), RData::TXT(TXT::try_new(text.as_bytes().chunks(MAX_TXT_STRING)).ok()?)))
+            Some(uncached_record(
+                self.name.clone(),
+                RData::TXT(TXT::try_new(text.as_bytes().chunks(MAX_TXT_STRING)).ok()?),
+            ))
         });
-        Answer::of(self.host(&node.address).into_iter().chain(meta))
+        Answer::from_records(self.host_record(&node.address).into_iter().chain(meta))
     }
 
-    fn apex(&self, zone: Zone) -> Answer {
-        let mut answer = Answer::of(self.start_of_authority(zone).filter(|_| self.wants(RecordType::SOA)));
-        if let Some(server) = join(&["ns", zone.label()]).filter(|_| self.wants(RecordType::NS)) {
+    fn apex_answer(&self, zone: Zone) -> Answer {
+        let mut answer =
+            Answer::from_records(self.start_of_authority(zone).filter(|_| self.accepts_type(RecordType::SOA)));
+        if let Some(server) = join_name(&["ns", zone.label()]).filter(|_| self.accepts_type(RecordType::NS)) {
             let address = self.identity.address.parse::<IpAddr>().ok();
-            answer.additionals.extend(address.map(|address| record(server.clone(), address.into())));
-            answer.answers.push(record(self.name.clone(), RData::NS(NS(server))));
+            answer.additionals.extend(address.map(|address| uncached_record(server.clone(), address.into())));
+            answer.answers.push(uncached_record(self.name.clone(), RData::NS(NS(server))));
         }
         answer
     }
 
     fn start_of_authority(&self, zone: Zone) -> Option<Record> {
-        let (server, contact) = (join(&["ns", zone.label()])?, join(&["hostmaster", zone.label()])?);
+        let (server, contact) = (join_name(&["ns", zone.label()])?, join_name(&["hostmaster", zone.label()])?);
         let soa = SOA::new(server, contact, self.serial, 3600, 600, 86_400, 0);
-        Some(record(join(&[zone.label()])?, RData::SOA(soa)))
+        Some(uncached_record(join_name(&[zone.label()])?, RData::SOA(soa)))
     }
 }
 
 /// A record with a TTL of 0, because health can change at any moment.
-fn record(name: Name, data: RData) -> Record {
+fn uncached_record(name: Name, data: RData) -> Record {
     Record::from_rdata(name, 0, data)
 }
 
 /// Joins parts, each of which may have several labels, into a name; `None` if the result is invalid.
-fn join(parts: &[&str]) -> Option<Name> {
+fn join_name(parts: &[&str]) -> Option<Name> {
     Name::from_labels(parts.iter().flat_map(|part| part.trim_end_matches('.').split('.')).map(str::as_bytes)).ok()
 }
 

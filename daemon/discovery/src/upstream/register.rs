@@ -9,12 +9,12 @@ use std::time::Duration;
 use nomadd_model::{AllocationId, CheckState, NodeId, ServiceInstance};
 use serde_json::{Value, json};
 
-use super::{Consul, ConsulError, Method, parse, wire};
+use super::{Consul, ConsulError, Method, parse_body, wire};
 
 /// The key of the service meta that names the owning node, so that several nodes can share one Consul agent.
 const OWNER_META: &str = "nomadd-node-id";
 const ID_PREFIX: &str = "_nomad-task-";
-/// It outlasts a restart of the agent, and is renewed by each [`Registrar::repair`].
+/// It outlasts a restart of the agent, and is renewed by each [`Registrar::refresh`].
 const CHECK_TTL: Duration = Duration::from_secs(120);
 
 /// A service to register with the Consul agent.
@@ -75,16 +75,16 @@ pub enum CheckTarget {
         use_tls: bool,
     },
     /// A TTL check: Consul probes nothing, and this node reports the state.
-    Reported,
+    Ttl,
 }
 
 /// The registrations that Consul should have for this node.
 #[derive(Debug, Default)]
-pub struct Desired {
+pub struct DesiredServices {
     /// The services that are registered.
     pub services: Vec<AgentService>,
     /// The allocations that are still being restored. Their services stay as they are.
-    pub unknown: BTreeSet<AllocationId>,
+    pub restoring: BTreeSet<AllocationId>,
 }
 
 /// The registrations of one node.
@@ -98,19 +98,19 @@ pub struct Registrar {
 }
 
 impl Registrar {
-    /// The registrations that Consul already has are unknown until the first [`Self::repair`].
+    /// The registrations that Consul already has are unknown until the first [`Self::refresh`].
     pub fn new(consul: Consul, node: NodeId) -> Self {
         Self { consul, node: node.to_string(), registered: BTreeMap::new(), reported: BTreeMap::new() }
     }
 
     /// Reads this node's registrations from the Consul agent. The next [`Self::sync`] restores those that Consul lost,
     /// and removes those that an earlier agent process left.
-    pub async fn repair(&mut self) -> Result<(), ConsulError> {
+    pub async fn refresh(&mut self) -> Result<(), ConsulError> {
         let get = |path| self.consul.send(self.consul.request(Method::GET, path));
-        let services: BTreeMap<String, wire::Service> = parse(&get("agent/services").await?)?;
-        let own = services.into_iter().filter(|(_, service)| service.meta.get(OWNER_META) == Some(&self.node));
-        let mut before = std::mem::take(&mut self.registered);
-        self.registered = own.map(|(id, _)| (id.clone(), before.remove(&id).unwrap_or_default())).collect();
+        let services: BTreeMap<String, wire::Service> = parse_body(&get("agent/services").await?)?;
+        let owned = services.into_iter().filter(|(_, service)| service.meta.get(OWNER_META) == Some(&self.node));
+        let mut previous = std::mem::take(&mut self.registered);
+        self.registered = owned.map(|(id, _)| (id.clone(), previous.remove(&id).unwrap_or_default())).collect();
         self.reported.clear();
         Ok(())
     }
@@ -118,26 +118,27 @@ impl Registrar {
     /// Sends the differences. A service that Consul rejects does not block the others, and is returned with the reason.
     pub async fn sync<'a>(
         &mut self,
-        desired: &'a Desired,
+        desired: &'a DesiredServices,
     ) -> Result<Vec<(&'a AgentService, ConsulError)>, ConsulError> {
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for service in &desired.services {
             match self.register(service).await {
                 Ok(()) => {}
-                Err(error @ ConsulError::Status(..)) => refused.push((service, error)),
+                Err(error @ ConsulError::Status(..)) => rejected.push((service, error)),
                 Err(error) => return Err(error),
             }
         }
-        let wanted: BTreeSet<&str> = desired.services.iter().map(|service| service.instance.id.as_str()).collect();
-        let is_unknown = |id: &str| allocation_of(id).is_some_and(|allocation| desired.unknown.contains(&allocation));
-        let obsolete = self.registered.keys().filter(|id| !wanted.contains(id.as_str()) && !is_unknown(id));
+        let desired_ids: BTreeSet<&str> = desired.services.iter().map(|service| service.instance.id.as_str()).collect();
+        let is_restoring =
+            |id: &str| parse_allocation_id(id).is_some_and(|allocation| desired.restoring.contains(&allocation));
+        let obsolete = self.registered.keys().filter(|id| !desired_ids.contains(id.as_str()) && !is_restoring(id));
         for id in obsolete.cloned().collect::<Vec<_>>() {
             match self.put(&format!("agent/service/deregister/{id}"), None).await {
                 Ok(()) | Err(ConsulError::Status(404, _)) => _ = self.registered.remove(&id),
                 Err(error) => return Err(error),
             }
         }
-        Ok(refused)
+        Ok(rejected)
     }
 
     async fn register(&mut self, service: &AgentService) -> Result<(), ConsulError> {
@@ -153,7 +154,7 @@ impl Registrar {
             self.consul.send(request).await?;
             self.registered.insert(id.to_owned(), definition);
         }
-        for check in service.checks.iter().filter(|check| check.target == CheckTarget::Reported) {
+        for check in service.checks.iter().filter(|check| check.target == CheckTarget::Ttl) {
             if self.reported.get(&check.id) != Some(&check.state) {
                 let body = json!({"Status": check.state.as_str(), "Output": check.output});
                 self.put(&format!("agent/check/update/{}", check.consul_id()), Some(body)).await?;
@@ -175,7 +176,7 @@ impl AgentService {
         let mut meta = extras.meta;
         meta.extend([("external-source".to_owned(), "nomad".to_owned()), (OWNER_META.to_owned(), node.to_owned())]);
         let tagged: BTreeMap<_, _> =
-            extras.tagged_addresses.iter().map(|(tag, address)| (tag, wire::Address::split(address))).collect();
+            extras.tagged_addresses.iter().map(|(tag, address)| (tag, wire::Address::parse(address))).collect();
         json!({
             "ID": instance.id,
             "Name": instance.name,
@@ -204,7 +205,7 @@ impl AgentCheck {
                 json!({"HTTP": url, "Method": method, "Header": content.0.0, "Body": content.0.1})
             }
             CheckTarget::Grpc { address, use_tls } => json!({"GRPC": address, "GRPCUseTLS": use_tls}),
-            CheckTarget::Reported => {
+            CheckTarget::Ttl => {
                 return json!({"CheckID": self.consul_id(), "Name": self.name, "TTL": millis(CHECK_TTL)});
             }
         };
@@ -229,6 +230,6 @@ impl AgentCheck {
     }
 }
 
-fn allocation_of(service_id: &str) -> Option<AllocationId> {
+fn parse_allocation_id(service_id: &str) -> Option<AllocationId> {
     service_id.strip_prefix(ID_PREFIX)?.get(..36)?.parse().ok()
 }

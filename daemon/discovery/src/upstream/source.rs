@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use nomadd_model::{DataKey, DataValue};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Consul, ConsulError, Method, Response, check_status, parse, wire};
+use super::{Consul, ConsulError, Method, Response, check_status, parse_body, wire};
 use crate::cache::{Source, SourceError, Updates};
 
 /// How long Consul holds a query. It adds up to a sixteenth as jitter.
@@ -19,7 +19,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct ConsulSource {
     consul: Consul,
-    others: Arc<dyn Source>,
+    fallback: Arc<dyn Source>,
     last_warning: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -35,8 +35,8 @@ struct Query {
 }
 
 impl ConsulSource {
-    pub fn new(consul: Consul, others: Arc<dyn Source>) -> Self {
-        Self { consul, others, last_warning: Arc::default() }
+    pub fn new(consul: Consul, fallback: Arc<dyn Source>) -> Self {
+        Self { consul, fallback, last_warning: Arc::default() }
     }
 }
 
@@ -50,12 +50,12 @@ impl Source for ConsulSource {
             DataKey::Nodes => ("catalog/nodes", ""),
             DataKey::Node { name } => ("catalog/node/", name.as_str()),
             DataKey::Kv { key: name } | DataKey::KvTree { prefix: name } => ("kv/", name.as_str()),
-            _ => return self.others.subscribe(key).await,
+            _ => return self.fallback.subscribe(key).await,
         };
         let (name, datacenter) = name.split_once('@').unwrap_or((name, ""));
         let path = match key {
             DataKey::Node { .. } if name.is_empty() => {
-                format!("{route}{}", self.consul.agent().await.map_err(SourceError::new)?.node_name)
+                format!("{route}{}", self.consul.agent_info().await.map_err(SourceError::new)?.node_name)
             }
             _ => format!("{route}{name}"),
         };
@@ -68,7 +68,7 @@ impl Source for ConsulSource {
         let (consul, key, not_before) = (self.consul.clone(), key.clone(), Instant::now());
         let query = Query { consul, key, path, parameters, index: 0, not_before };
         let values = stream::unfold((query, Arc::clone(&self.last_warning)), |(mut query, last_warning)| async move {
-            let value = query.next().await.inspect_err(|error| warn(&last_warning, &query.path, error));
+            let value = query.next().await.inspect_err(|error| warn_throttled(&last_warning, &query.path, error));
             Some((value.map_err(SourceError::new), (query, last_warning)))
         });
         Ok(values.boxed())
@@ -100,33 +100,33 @@ impl Query {
 
     async fn convert(&self, response: &Response) -> Result<DataValue, ConsulError> {
         Ok(match self.key {
-            DataKey::ConsulService { .. } => wire::instances(parse(response)?),
-            DataKey::ConsulServices => wire::services(parse(response)?),
-            DataKey::ConsulCatalog => self.whole_catalog().await?,
-            DataKey::Nodes => DataValue { nodes: nodes(response)?, ..DataValue::default() },
-            DataKey::Node { .. } => wire::node_services(parse(response)?),
-            _ => DataValue { entries: parse(response)?, ..DataValue::default() },
+            DataKey::ConsulService { .. } => wire::convert_instances(parse_body(response)?),
+            DataKey::ConsulServices => wire::convert_services(parse_body(response)?),
+            DataKey::ConsulCatalog => self.read_full_catalog().await?,
+            DataKey::Nodes => DataValue { nodes: parse_nodes(response)?, ..DataValue::default() },
+            DataKey::Node { .. } => wire::convert_node_services(parse_body(response)?),
+            _ => DataValue { entries: parse_body(response)?, ..DataValue::default() },
         })
     }
 
     /// Consul has no query for all instances, so they are read service by service.
-    async fn whole_catalog(&self) -> Result<DataValue, ConsulError> {
+    async fn read_full_catalog(&self) -> Result<DataValue, ConsulError> {
         let get = |path: &str| self.consul.send(self.consul.request(Method::GET, path));
-        let mut value = DataValue { nodes: nodes(&get("catalog/nodes").await?)?, ..DataValue::default() };
-        for service in wire::services(parse(&get("catalog/services").await?)?).services {
+        let mut value = DataValue { nodes: parse_nodes(&get("catalog/nodes").await?)?, ..DataValue::default() };
+        for service in wire::convert_services(parse_body(&get("catalog/services").await?)?).services {
             let response = get(&format!("health/service/{}", service.service_name)).await?;
-            value.instances.extend(wire::instances(parse(&response)?).instances);
+            value.instances.extend(wire::convert_instances(parse_body(&response)?).instances);
         }
         Ok(value)
     }
 }
 
-fn nodes(response: &Response) -> Result<Vec<nomadd_model::CatalogNode>, ConsulError> {
-    Ok(parse::<Vec<wire::Node>>(response)?.into_iter().map(wire::Node::convert).collect())
+fn parse_nodes(response: &Response) -> Result<Vec<nomadd_model::CatalogNode>, ConsulError> {
+    Ok(parse_body::<Vec<wire::Node>>(response)?.into_iter().map(wire::Node::into_catalog_node).collect())
 }
 
 /// Logs a failure, unless another key has just done so.
-fn warn(last: &Mutex<Option<Instant>>, path: &str, error: &ConsulError) {
+fn warn_throttled(last: &Mutex<Option<Instant>>, path: &str, error: &ConsulError) {
     let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
     if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
         *last = Some(Instant::now());

@@ -18,33 +18,33 @@ const MAX_PEM_BYTES: u64 = 16 << 20;
 
 /// Without `is_https` the host's CAs are not loaded, because only a redirect could need them.
 pub(super) fn client_config(endpoint: &Endpoint, is_https: bool) -> Result<ClientConfig, SetupError> {
-    let failed = |error: &dyn Display| SetupError::Tls(error.to_string());
+    let tls_error = |error: &dyn Display| SetupError::Tls(error.to_string());
     let provider = Arc::new(ring::default_provider());
-    let roots = roots(endpoint, is_https && !endpoint.skip_verify)?;
+    let roots = load_roots(endpoint, is_https && !endpoint.skip_verify)?;
     let name = endpoint.server_name.clone().map(ServerName::try_from).transpose();
     let verifier = Verifier {
         chain: WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok(),
-        name: name.map_err(|_| failed(&"tls_server_name is not a host name"))?,
+        name: name.map_err(|_| tls_error(&"tls_server_name is not a host name"))?,
         skip_verify: endpoint.skip_verify,
         algorithms: provider.signature_verification_algorithms,
     };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder =
-        builder.map_err(|error| failed(&error))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        builder.map_err(|error| tls_error(&error))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     match (&endpoint.cert_file, &endpoint.key_file) {
         (Some(certificate), Some(key)) => {
-            let key = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes()).map_err(unreadable(key))?;
-            builder.with_client_auth_cert(certificates(certificate)?, key).map_err(|error| failed(&error))
+            let key = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes()).map_err(file_error(key))?;
+            builder.with_client_auth_cert(read_certificates(certificate)?, key).map_err(|error| tls_error(&error))
         }
         (None, None) => Ok(builder.with_no_client_auth()),
-        _ => Err(failed(&"cert_file and key_file must be set together")),
+        _ => Err(tls_error(&"cert_file and key_file must be set together")),
     }
 }
 
-fn roots(endpoint: &Endpoint, may_use_host: bool) -> Result<RootCertStore, SetupError> {
+fn load_roots(endpoint: &Endpoint, use_host_roots: bool) -> Result<RootCertStore, SetupError> {
     let mut files = Vec::from_iter(endpoint.ca_file.clone());
     if let Some(directory) = &endpoint.ca_path {
-        let entries = std::fs::read_dir(directory).map_err(unreadable(directory))?;
+        let entries = std::fs::read_dir(directory).map_err(file_error(directory))?;
         files.extend(
             entries
                 .flatten()
@@ -54,28 +54,28 @@ fn roots(endpoint: &Endpoint, may_use_host: bool) -> Result<RootCertStore, Setup
     }
     let mut roots = RootCertStore::empty();
     for file in &files {
-        roots.add_parsable_certificates(certificates(file)?);
+        roots.add_parsable_certificates(read_certificates(file)?);
     }
     match endpoint.ca_file.as_ref().or(endpoint.ca_path.as_ref()) {
-        Some(path) if roots.is_empty() => return Err(unreadable(path)("it has no CA certificate in PEM format")),
-        None if may_use_host => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+        Some(path) if roots.is_empty() => return Err(file_error(path)("it has no CA certificate in PEM format")),
+        None if use_host_roots => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
         _ => {}
     }
     Ok(roots)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
-    CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<_, _>>().map_err(unreadable(path))
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+    CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<_, _>>().map_err(file_error(path))
 }
 
 /// Reads a PEM file in any encoding that an editor saves. Other bytes are kept: comments around the PEM blocks may be in
 /// Latin-1, and a `ca_path` may hold binary files, in which the parser finds no certificate.
 fn read_pem(path: &Path) -> Result<String, SetupError> {
-    let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| unreadable(path)(error.kind))?;
+    let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| file_error(path)(error.kind))?;
     Ok(nomadd_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn unreadable<E: Display>(path: &Path) -> impl FnOnce(E) -> SetupError {
+fn file_error<E: Display>(path: &Path) -> impl FnOnce(E) -> SetupError {
     move |error| SetupError::File {
         path: path.to_owned(),
         reason: nomadd_text::without_errno(&error.to_string()).into_owned(),

@@ -22,7 +22,7 @@ api_struct! {
     /// The body of `/v1/catalog/node/NAME`.
     pub struct NodeServices {
         pub node: Option<Node> = "Node",
-        pub services: BTreeMap<String, Service> = "Services",
+        pub convert_services: BTreeMap<String, Service> = "Services",
     }
 
     /// A node of the catalog.
@@ -64,7 +64,7 @@ api_struct! {
 
 impl Node {
     /// The node's checks are listed with each instance, so it always counts as alive. External nodes have no ID of their own.
-    pub fn convert(self) -> CatalogNode {
+    pub fn into_catalog_node(self) -> CatalogNode {
         let Self { id, name, address, datacenter, meta } = self;
         let derived =
             || NodeId::from_random(Sha256::digest(name.as_bytes()).first_chunk().copied().unwrap_or_default());
@@ -74,9 +74,10 @@ impl Node {
 }
 
 impl Service {
-    fn convert(self, node: &CatalogNode, checks: Vec<Check>) -> Arc<ServiceInstance> {
+    fn into_instance(self, node: &CatalogNode, checks: Vec<Check>) -> Arc<ServiceInstance> {
         let Self { id, name, tags, address, port, meta, tagged_addresses, weights } = self;
-        let tagged_addresses = tagged_addresses.into_iter().map(|(tag, address)| (tag, address.join())).collect();
+        let tagged_addresses =
+            tagged_addresses.into_iter().map(|(tag, address)| (tag, address.into_string())).collect();
         let check = |Check { name, kind, status, output, service_id: _ }| InstanceCheck {
             name,
             kind,
@@ -101,24 +102,24 @@ impl Service {
 
 impl Address {
     /// Splits `IP` or `IP:PORT`.
-    pub fn split(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         match text.parse::<SocketAddr>() {
             Ok(socket) => Self { address: socket.ip().to_string(), port: socket.port() },
             Err(_) => Self { address: text.to_owned(), port: 0 },
         }
     }
 
-    fn join(self) -> String {
+    fn into_string(self) -> String {
         let ip = self.address.parse::<IpAddr>().ok().filter(|_| self.port != 0);
         ip.map_or(self.address, |ip| SocketAddr::new(ip, self.port).to_string())
     }
 }
 
-pub fn instances(entries: Vec<HealthEntry>) -> DataValue {
+pub fn convert_instances(entries: Vec<HealthEntry>) -> DataValue {
     let (mut value, mut seen) = (DataValue::default(), HashSet::new());
     for HealthEntry { node, service, checks } in entries {
-        let node = node.convert();
-        value.instances.push(service.convert(&node, checks));
+        let node = node.into_catalog_node();
+        value.instances.push(service.into_instance(&node, checks));
         if seen.insert(node.id) {
             value.nodes.push(node);
         }
@@ -126,13 +127,13 @@ pub fn instances(entries: Vec<HealthEntry>) -> DataValue {
     value
 }
 
-pub fn node_services(NodeServices { node, services }: NodeServices) -> DataValue {
-    let Some(node) = node.map(Node::convert) else { return DataValue::default() };
-    let instances = services.into_values().map(|service| service.convert(&node, Vec::new())).collect();
+pub fn convert_node_services(NodeServices { node, convert_services }: NodeServices) -> DataValue {
+    let Some(node) = node.map(Node::into_catalog_node) else { return DataValue::default() };
+    let instances = convert_services.into_values().map(|service| service.into_instance(&node, Vec::new())).collect();
     DataValue { instances, nodes: vec![node], ..DataValue::default() }
 }
 
-pub fn services(tags: BTreeMap<String, Option<Vec<String>>>) -> DataValue {
+pub fn convert_services(tags: BTreeMap<String, Option<Vec<String>>>) -> DataValue {
     let stub = |(name, tags): (String, Option<Vec<String>>)| {
         // Consul lists the tags in a different order each time.
         let mut tags = tags.unwrap_or_default();

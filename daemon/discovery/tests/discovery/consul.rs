@@ -4,21 +4,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use nomadd_discovery::{Backend, BackendError, Blocking, KvListing, Permissions};
+use nomadd_discovery::{Backend, BackendError, BlockingQuery, KvListing, Permissions};
 use nomadd_model::{Bytes, DataKey, KvEntry, KvWrite, Redacted};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{agent, key, value, web};
+use crate::support::{catalog_value, service_key, start_agent, web_service};
 
 /// A backend with four keys. A token is the name of the namespace whose services it may read; the empty token may read
 /// everything.
 struct FakeBackend;
 
-struct OneNamespace(String);
+struct SingleNamespacePermissions(String);
 
-impl Permissions for OneNamespace {
+impl Permissions for SingleNamespacePermissions {
     fn allows_services(&self, namespace: &str) -> bool {
         self.0 == namespace
     }
@@ -30,11 +30,17 @@ impl Permissions for OneNamespace {
 #[async_trait]
 impl Backend for FakeBackend {
     async fn permissions(&self, token: &str) -> Result<Option<Arc<dyn Permissions>>, BackendError> {
-        Ok((!token.is_empty()).then(|| Arc::new(OneNamespace(token.to_owned())) as _))
+        Ok((!token.is_empty()).then(|| Arc::new(SingleNamespacePermissions(token.to_owned())) as _))
     }
-    async fn read_kv(&self, _: &str, key: &str, recurse: bool, _: Option<Blocking>) -> Result<KvListing, BackendError> {
-        let all = [("app/a", "one"), ("app/b/1", ""), ("app/b/2", "two"), ("other", "x")].into_iter();
-        let found = all.filter(|(name, _)| if recurse { name.starts_with(key) } else { *name == key });
+    async fn read_kv(
+        &self,
+        _: &str,
+        key: &str,
+        recurse: bool,
+        _: Option<BlockingQuery>,
+    ) -> Result<KvListing, BackendError> {
+        let stored = [("app/a", "one"), ("app/b/1", ""), ("app/b/2", "two"), ("other", "x")].into_iter();
+        let found = stored.filter(|(name, _)| if recurse { name.starts_with(key) } else { *name == key });
         let entry = |(key, value): (&str, &str)| KvEntry {
             key: key.into(),
             value: Redacted(Bytes(value.into())),
@@ -64,9 +70,9 @@ async fn get(api: SocketAddr, path: &str) -> Value {
 
 #[tokio::test]
 async fn parameters_select_instances_nodes_and_checks() {
-    let agent = agent(vec![]);
-    for key in [key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
-        agent.servers.set(&key, web());
+    let agent = start_agent(vec![]);
+    for key in [service_key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
+        agent.servers.set(&key, web_service());
     }
     for (path, field, expected) in [
         ("health/service/WEB?stale=&dc=dc1", "/Service/Port", json!([81, 82, 83, 84])),
@@ -96,21 +102,21 @@ async fn parameters_select_instances_nodes_and_checks() {
 }
 
 #[tokio::test]
-async fn a_blocking_query_returns_at_a_change_or_when_its_time_is_up() {
-    let agent = agent(vec![]);
-    agent.servers.set(&key("web"), web());
+async fn blocking_query_returns_on_change_or_timeout() {
+    let agent = start_agent(vec![]);
+    agent.servers.set(&service_key("web"), web_service());
     let api = agent.api;
     let blocked = tokio::spawn(request(api, "GET /v1/health/service/web?index=7&wait=60000ms"));
     let (head, _) = request(api, "GET /v1/health/service/web?index=7&wait=200ms").await;
     assert!(head.contains("x-consul-index: 7\r\n") && !blocked.is_finished(), "{head}");
-    agent.servers.set(&key("web"), value(8, vec![]));
+    agent.servers.set(&service_key("web"), catalog_value(8, vec![]));
     let (head, body) = blocked.await.unwrap();
     assert!(head.contains("x-consul-index: 8\r\n") && body == "[]", "{head} {body}");
 }
 
 #[tokio::test]
 async fn unsupported_requests_are_rejected_with_a_reason() {
-    let agent = agent(vec![]);
+    let agent = start_agent(vec![]);
     agent.listeners.set_backend(Arc::new(FakeBackend));
     for (line, status, text) in [
         ("PUT /v1/agent/service/register", "501", "service block"),
@@ -134,7 +140,7 @@ async fn unsupported_requests_are_rejected_with_a_reason() {
 
 #[tokio::test]
 async fn keys_are_listed_and_read_as_in_consul() {
-    let agent = agent(vec![]);
+    let agent = start_agent(vec![]);
     agent.listeners.set_backend(Arc::new(FakeBackend));
     assert_eq!(get(agent.api, "kv/app/?keys").await, json!(["app/a", "app/b/1", "app/b/2"]));
     assert_eq!(get(agent.api, "kv/app/?keys&separator=%2F").await, json!(["app/a", "app/b/"]));
@@ -147,11 +153,11 @@ async fn keys_are_listed_and_read_as_in_consul() {
 
 #[tokio::test]
 async fn a_token_sees_only_the_instances_of_its_namespaces_and_no_node_metadata() {
-    let agent = agent(vec![]);
+    let agent = start_agent(vec![]);
     agent.listeners.set_backend(Arc::new(FakeBackend));
-    let mut catalog = web();
+    let mut catalog = web_service();
     Arc::make_mut(&mut catalog.as_mut().unwrap().instances[0]).namespace = "team".into();
-    for key in [key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
+    for key in [service_key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
         agent.servers.set(&key, catalog.clone());
     }
     let entries = get(agent.api, "health/service/web?token=team").await;

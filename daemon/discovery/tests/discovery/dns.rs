@@ -12,7 +12,7 @@ use nomadd_model::{CheckState, DataKey, DataValue, ServiceRegistrationStub};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::support::{agent, cache, config, instance, key, value, web};
+use crate::support::{catalog_value, config, instance, new_cache, service_key, start_agent, web_service};
 
 fn query(name: &str, kind: RecordType) -> Message {
     let mut message = Message::query();
@@ -20,7 +20,7 @@ fn query(name: &str, kind: RecordType) -> Message {
     message
 }
 
-async fn udp(server: SocketAddr, query: &Message) -> Message {
+async fn query_udp(server: SocketAddr, query: &Message) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.send_to(&query.to_vec().unwrap(), server).await.unwrap();
     let mut buffer = vec![0; 65_535];
@@ -31,7 +31,7 @@ async fn udp(server: SocketAddr, query: &Message) -> Message {
     response
 }
 
-async fn tcp(server: SocketAddr, query: &Message) -> Message {
+async fn query_tcp(server: SocketAddr, query: &Message) -> Message {
     let (mut stream, bytes) = (TcpStream::connect(server).await.unwrap(), query.to_vec().unwrap());
     stream.write_u16(bytes.len().try_into().unwrap()).await.unwrap();
     stream.write_all(&bytes).await.unwrap();
@@ -40,26 +40,28 @@ async fn tcp(server: SocketAddr, query: &Message) -> Message {
     Message::from_vec(&buffer).unwrap()
 }
 
-fn data(records: &[Record]) -> String {
+fn format_records(records: &[Record]) -> String {
     let mut texts: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
     texts.sort();
     texts.join(", ")
 }
 
 #[tokio::test]
-async fn names_of_both_zones_give_healthy_instances() {
+async fn both_zones_resolve_to_healthy_instances() {
     use RecordType::{A, AAAA, NS, PTR, SRV, TXT};
     use ResponseCode::{NXDomain, NoError};
-    let agent = agent(vec![]);
+    let agent = start_agent(vec![]);
     let nomad = DataKey::NomadService { namespace: "prod".into(), name: "Api".into() };
     let services = vec![ServiceRegistrationStub { service_name: "Api".into(), tags: vec![] }];
     let list = DataValue { services, ..DataValue::default() };
     agent.servers.set(&DataKey::NomadServices { namespace: "prod".into() }, Some(list));
-    for key in [key("web"), nomad, DataKey::Nodes, DataKey::ConsulCatalog] {
-        agent.servers.set(&key, web());
+    for key in [service_key("web"), nomad, DataKey::Nodes, DataKey::ConsulCatalog] {
+        agent.servers.set(&key, web_service());
     }
-    agent.servers.set(&key("six"), value(1, vec![instance(1, "fd00::1", 1, "", CheckState::Passing)]));
-    agent.servers.set(&key("alias"), value(1, vec![instance(1, "db.example", 1, "", CheckState::Passing)]));
+    agent.servers.set(&service_key("six"), catalog_value(1, vec![instance(1, "fd00::1", 1, "", CheckState::Passing)]));
+    agent
+        .servers
+        .set(&service_key("alias"), catalog_value(1, vec![instance(1, "db.example", 1, "", CheckState::Passing)]));
     for (name, kind, code, expected) in [
         ("Web.service.consul.", A, NoError, "10.1.0.1, 10.1.0.2"),
         ("web.service.dc1.consul.", A, NoError, "10.1.0.1, 10.1.0.2"),
@@ -81,70 +83,78 @@ async fn names_of_both_zones_give_healthy_instances() {
         ("consul.", NS, NoError, "ns.consul."),
     ] {
         let query = query(name, kind);
-        for response in [udp(agent.dns, &query).await, tcp(agent.dns, &query).await] {
-            assert_eq!((response.metadata.response_code, data(&response.answers)), (code, expected.into()), "{name}");
-            assert_eq!(data(&response.authorities).starts_with("ns."), expected.is_empty(), "{name}");
+        for response in [query_udp(agent.dns, &query).await, query_tcp(agent.dns, &query).await] {
+            assert_eq!(
+                (response.metadata.response_code, format_records(&response.answers)),
+                (code, expected.into()),
+                "{name}"
+            );
+            assert_eq!(format_records(&response.authorities).starts_with("ns."), expected.is_empty(), "{name}");
             assert!(response.metadata.authoritative);
         }
     }
-    let located = udp(agent.dns, &query("web.service.consul.", SRV)).await;
-    assert_eq!(data(&located.additionals), "10.1.0.1, 10.1.0.2");
+    let srv_response = query_udp(agent.dns, &query("web.service.consul.", SRV)).await;
+    assert_eq!(format_records(&srv_response.additionals), "10.1.0.1, 10.1.0.2");
 }
 
 #[tokio::test]
 async fn a_large_service_fits_each_transport() {
-    let agent = agent(vec![]);
+    let agent = start_agent(vec![]);
     let instances = (1..=200).map(|n| instance(1, &format!("10.2.0.{n}"), n, "", CheckState::Passing));
-    agent.servers.set(&key("web"), value(1, instances.collect()));
+    agent.servers.set(&service_key("web"), catalog_value(1, instances.collect()));
     let mut query = query("web.service.consul.", RecordType::SRV);
-    let plain = udp(agent.dns, &query).await;
-    assert_eq!((plain.answers.len(), plain.metadata.truncation), (3, false));
-    assert_ne!(data(&plain.answers), data(&udp(agent.dns, &query).await.answers), "instances are shuffled");
-    assert_eq!(tcp(agent.dns, &query).await.answers.len(), 200);
+    let without_edns = query_udp(agent.dns, &query).await;
+    assert_eq!((without_edns.answers.len(), without_edns.metadata.truncation), (3, false));
+    assert_ne!(
+        format_records(&without_edns.answers),
+        format_records(&query_udp(agent.dns, &query).await.answers),
+        "instances are shuffled"
+    );
+    assert_eq!(query_tcp(agent.dns, &query).await.answers.len(), 200);
     let mut edns = Edns::new();
     edns.set_max_payload(1232);
-    let extended = udp(agent.dns, query.set_edns(edns)).await;
-    assert!(extended.metadata.truncation && extended.answers.len() > 3);
+    let with_edns = query_udp(agent.dns, query.set_edns(edns)).await;
+    assert!(with_edns.metadata.truncation && with_edns.answers.len() > 3);
 }
 
 #[tokio::test]
-async fn an_outage_is_a_server_failure_and_not_a_missing_name() {
-    let agent = agent(vec![]);
-    agent.servers.set(&key("web"), None);
-    let response = udp(agent.dns, &query("web.service.consul.", RecordType::A)).await;
+async fn outage_returns_servfail_instead_of_nxdomain() {
+    let agent = start_agent(vec![]);
+    agent.servers.set(&service_key("web"), None);
+    let response = query_udp(agent.dns, &query("web.service.consul.", RecordType::A)).await;
     assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
 }
 
 #[tokio::test]
-async fn malformed_packets_do_no_harm() {
-    let agent = agent(vec![]);
-    agent.servers.set(&key("web"), web());
-    let good = query("blue.web.service.consul.", RecordType::A);
-    let (bytes, socket) = (good.to_vec().unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+async fn survives_malformed_packets() {
+    let agent = start_agent(vec![]);
+    agent.servers.set(&service_key("web"), web_service());
+    let valid = query("blue.web.service.consul.", RecordType::A);
+    let (bytes, socket) = (valid.to_vec().unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
     for position in 0..bytes.len() {
         socket.send_to(&bytes[..position], agent.dns).await.unwrap();
         for byte in [0, 0x3f, 0xc0, 0xff] {
-            let mut damaged = bytes.clone();
-            damaged[position] = byte;
-            socket.send_to(&damaged, agent.dns).await.unwrap();
+            let mut corrupted = bytes.clone();
+            corrupted[position] = byte;
+            socket.send_to(&corrupted, agent.dns).await.unwrap();
         }
-        assert_eq!(data(&udp(agent.dns, &good).await.answers), "10.1.0.1");
+        assert_eq!(format_records(&query_udp(agent.dns, &valid).await.answers), "10.1.0.1");
     }
-    assert_eq!(udp(agent.dns, &Message::query()).await.metadata.response_code, ResponseCode::FormErr);
+    assert_eq!(query_udp(agent.dns, &Message::query()).await.metadata.response_code, ResponseCode::FormErr);
 }
 
 #[tokio::test]
-async fn other_names_are_forwarded_and_a_loop_ends_at_the_next_recursor() {
+async fn forwards_other_names_and_skips_a_looping_recursor() {
     let (looping, real) =
         (UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
-    let agent = agent(vec![looping.local_addr().unwrap(), real.local_addr().unwrap()]);
+    let agent = start_agent(vec![looping.local_addr().unwrap(), real.local_addr().unwrap()]);
     let (rounds, dns) = (Arc::new(AtomicUsize::new(0)), agent.dns);
-    let counted = Arc::clone(&rounds);
+    let counter = Arc::clone(&rounds);
     tokio::spawn(async move {
         let mut buffer = [0; 512];
         while let Ok(length) = looping.recv(&mut buffer).await {
             if buffer[2] & 0x80 == 0 {
-                counted.fetch_add(1, Ordering::Relaxed);
+                counter.fetch_add(1, Ordering::Relaxed);
                 looping.send_to(&buffer[..length], dns).await.unwrap();
             }
         }
@@ -158,14 +168,14 @@ async fn other_names_are_forwarded_and_a_loop_ends_at_the_next_recursor() {
             real.send_to(&response.to_vec().unwrap(), peer).await.unwrap();
         }
     });
-    assert_eq!(data(&udp(dns, &query("www.example.", RecordType::A)).await.answers), "192.0.2.1");
+    assert_eq!(format_records(&query_udp(dns, &query("www.example.", RecordType::A)).await.answers), "192.0.2.1");
     assert_eq!(rounds.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
-async fn a_listener_gives_way_to_a_program_and_to_a_job() {
-    let agent = agent(vec![]);
-    let (_, cache, runtime) = cache();
+async fn listener_skips_a_busy_port_and_releases_its_port_to_a_job() {
+    let agent = start_agent(vec![]);
+    let (_, cache, runtime) = new_cache();
     let second = Listeners::start(Config { dns: Some(agent.dns), ..config(vec![]) }, Arc::new(cache), &runtime);
     assert_eq!(second.address(Service::Dns), None);
     assert!(second.address(Service::ConsulApi).is_some());

@@ -7,19 +7,19 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use futures_util::StreamExt as _;
-use nomadd_discovery::{Cache, Config, Identity, Listeners, Service, Source, SourceError, Updates};
+use nomadd_discovery::{AgentIdentity, Cache, Config, Listeners, Service, Source, SourceError, Updates};
 use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, InstanceCheck, NodeId, ServiceInstance};
 use nomadd_runtime::Runtime;
 use tokio::sync::watch;
 
 /// A fake for the servers. `None` in a channel means that they are down.
 #[derive(Default)]
-pub struct Servers {
+pub struct FakeServers {
     values: Mutex<HashMap<DataKey, watch::Sender<Option<DataValue>>>>,
-    pub subscribed: AtomicUsize,
+    pub subscribe_calls: AtomicUsize,
 }
 
-impl Servers {
+impl FakeServers {
     fn channel(&self, key: &DataKey) -> watch::Sender<Option<DataValue>> {
         let mut values = self.values.lock().unwrap();
         values.entry(key.clone()).or_insert_with(|| watch::Sender::new(Some(DataValue::default()))).clone()
@@ -27,15 +27,15 @@ impl Servers {
     pub fn set(&self, key: &DataKey, value: Option<DataValue>) {
         self.channel(key).send_replace(value);
     }
-    pub fn streams(&self, key: &DataKey) -> usize {
+    pub fn open_streams(&self, key: &DataKey) -> usize {
         self.channel(key).receiver_count()
     }
 }
 
 #[async_trait]
-impl Source for Servers {
+impl Source for FakeServers {
     async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
-        self.subscribed.fetch_add(1, Ordering::Relaxed);
+        self.subscribe_calls.fetch_add(1, Ordering::Relaxed);
         let mut receiver = self.channel(key).subscribe();
         receiver.mark_changed();
         let next = |mut receiver: watch::Receiver<Option<DataValue>>| async move {
@@ -47,32 +47,33 @@ impl Source for Servers {
     }
 }
 
-pub fn cache() -> (Arc<Servers>, Cache, Runtime) {
-    let (servers, runtime) = (Arc::new(Servers::default()), Runtime::real(1));
+pub fn new_cache() -> (Arc<FakeServers>, Cache, Runtime) {
+    let (servers, runtime) = (Arc::new(FakeServers::default()), Runtime::real(1));
     (Arc::clone(&servers), Cache::new(servers, runtime.clone()), runtime)
 }
 
-pub struct Agent {
-    pub servers: Arc<Servers>,
+pub struct TestAgent {
+    pub servers: Arc<FakeServers>,
     pub listeners: Listeners,
     pub dns: SocketAddr,
     pub api: SocketAddr,
 }
 
 pub fn config(recursors: Vec<SocketAddr>) -> Config {
-    let any = Some(([127, 0, 0, 1], 0).into());
-    let identity = Identity { name: "n1".into(), address: "10.0.0.1".into(), datacenter: "dc1".into(), server: false };
-    Config { identity, dns: any, consul_api: any, recursors: Some(recursors), bridge: None }
+    let ephemeral = Some(([127, 0, 0, 1], 0).into());
+    let identity =
+        AgentIdentity { name: "n1".into(), address: "10.0.0.1".into(), datacenter: "dc1".into(), server: false };
+    Config { identity, dns: ephemeral, consul_api: ephemeral, recursors: Some(recursors), bridge: None }
 }
 
-pub fn agent(recursors: Vec<SocketAddr>) -> Agent {
-    let (servers, cache, runtime) = cache();
+pub fn start_agent(recursors: Vec<SocketAddr>) -> TestAgent {
+    let (servers, cache, runtime) = new_cache();
     let listeners = Listeners::start(config(recursors), Arc::new(cache), &runtime);
     let [dns, api] = [Service::Dns, Service::ConsulApi].map(|service| listeners.address(service).unwrap());
-    Agent { servers, listeners, dns, api }
+    TestAgent { servers, listeners, dns, api }
 }
 
-pub fn key(name: &str) -> DataKey {
+pub fn service_key(name: &str) -> DataKey {
     DataKey::ConsulService { name: name.into() }
 }
 
@@ -88,11 +89,11 @@ pub fn node(number: u8) -> CatalogNode {
     }
 }
 
-pub fn instance(on: u8, address: &str, port: u16, tag: &str, state: CheckState) -> ServiceInstance {
+pub fn instance(node_number: u8, address: &str, port: u16, tag: &str, state: CheckState) -> ServiceInstance {
     ServiceInstance {
         id: format!("web-{port}").into(),
         name: "web".into(),
-        node_id: node(on).id,
+        node_id: node(node_number).id,
         address: address.into(),
         port,
         tags: vec![tag.into()],
@@ -101,18 +102,18 @@ pub fn instance(on: u8, address: &str, port: u16, tag: &str, state: CheckState) 
     }
 }
 
-pub fn value(index: u64, instances: Vec<ServiceInstance>) -> Option<DataValue> {
+pub fn catalog_value(index: u64, instances: Vec<ServiceInstance>) -> Option<DataValue> {
     let instances = instances.into_iter().map(Arc::new).collect();
     Some(DataValue { index, instances, nodes: [1, 2, 3].map(node).into(), ..DataValue::default() })
 }
 
 /// One instance that passes, one that warns, one that fails, and one on a node that is down.
-pub fn web() -> Option<DataValue> {
+pub fn web_service() -> Option<DataValue> {
     let instances = vec![
         instance(1, "10.1.0.1", 81, "blue", CheckState::Passing),
         instance(2, "10.1.0.2", 82, "green", CheckState::Warning),
         instance(1, "10.1.0.3", 83, "red", CheckState::Critical),
         instance(3, "10.1.0.4", 84, "blue", CheckState::Passing),
     ];
-    value(7, instances)
+    catalog_value(7, instances)
 }

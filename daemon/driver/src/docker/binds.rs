@@ -6,13 +6,13 @@ use serde_json::Value;
 
 /// The sources of the bind mounts in an interpolated `config` block, as absolute paths without `.` and `..`.
 pub fn bind_sources(config: &Value, task_directory: &Path) -> Vec<PathBuf> {
-    let short = items(&config["volumes"]).iter().filter_map(|volume| volume.as_str()?.split(':').next());
-    let blocks = items(&config["mount"]).iter().chain(items(&config["mounts"]));
-    let long = blocks.filter(|mount| mount["type"] == "bind").filter_map(|mount| mount["source"].as_str());
-    short.chain(long).map(|source| normalize(&task_directory.join(source))).collect()
+    let volume_sources = as_list(&config["volumes"]).iter().filter_map(|volume| volume.as_str()?.split(':').next());
+    let blocks = as_list(&config["mount"]).iter().chain(as_list(&config["mounts"]));
+    let mount_sources = blocks.filter(|mount| mount["type"] == "bind").filter_map(|mount| mount["source"].as_str());
+    volume_sources.chain(mount_sources).map(|source| normalize(&task_directory.join(source))).collect()
 }
 
-fn items(value: &Value) -> &[Value] {
+fn as_list(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 

@@ -20,9 +20,12 @@ const HOST_PROCESS_ENTRIES: [&str; 5] = ["console", "fd", "mqueue", "pts", "shm"
 /// Whether write access to a device gives control of the host's disks, memory or I/O ports. Links are resolved, and a
 /// directory counts if any device in it does.
 pub fn exposes_host(path: &Path) -> bool {
-    let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    is_host_sensitive(&real)
-        || real.is_dir() && all().iter().any(|device| device.host.starts_with(&real) && is_host_sensitive(&device.host))
+    let canonical = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    is_host_sensitive(&canonical)
+        || canonical.is_dir()
+            && host_devices()
+                .iter()
+                .any(|device| device.host.starts_with(&canonical) && is_host_sensitive(&device.host))
 }
 
 fn is_host_sensitive(device: &Path) -> bool {
@@ -30,7 +33,7 @@ fn is_host_sensitive(device: &Path) -> bool {
     if relative.as_os_str().is_empty() || HOST_PROCESS_ENTRIES.iter().any(|shared| relative.starts_with(shared)) {
         return true;
     }
-    let is_disk = fs::symlink_metadata(device).is_ok_and(|found| found.file_type().is_block_device());
+    let is_disk = fs::symlink_metadata(device).is_ok_and(|metadata| metadata.file_type().is_block_device());
     let name = relative.to_string_lossy();
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     // Generic SCSI devices and the host's consoles, but not `sgx_enclave` or `ttyUSB0`.
@@ -41,7 +44,7 @@ fn is_host_sensitive(device: &Path) -> bool {
 }
 
 /// Lists the host's shareable devices. As in Docker, symbolic links are left out.
-pub fn all() -> Vec<Device> {
+pub fn host_devices() -> Vec<Device> {
     let mut devices = Vec::new();
     let mut directories = vec![PathBuf::from("/dev")];
     while let Some(directory) = directories.pop() {
@@ -60,7 +63,7 @@ pub fn all() -> Vec<Device> {
             }
         }
     }
-    devices.sort_by(|one, other| one.host.cmp(&other.host));
+    devices.sort_by(|a, b| a.host.cmp(&b.host));
     devices
 }
 
@@ -70,8 +73,8 @@ mod tests {
 
     #[test]
     fn disks_memory_and_terminals_expose_the_host() {
-        for device in all() {
-            let is_disk = fs::metadata(&device.host).is_ok_and(|found| found.file_type().is_block_device());
+        for device in host_devices() {
+            let is_disk = fs::metadata(&device.host).is_ok_and(|metadata| metadata.file_type().is_block_device());
             assert!(!is_disk || exposes_host(&device.host), "{device:?}");
         }
         for path in ["mem", "sg0", "bsg/0:0:0:0", "nvme0", "ng0n1", "mtd0", "mtd0ro", "pts/0", "shm", "fd/999", "."] {

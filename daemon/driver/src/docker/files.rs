@@ -12,28 +12,28 @@ use std::path::{Path, PathBuf};
 use nomadd_supervisor::container::{Access, Mount};
 use nomadd_taskconfig::docker::names;
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 const HOSTS_FILE: &str = "/etc/hosts";
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 /// The gateway's name in the allocation's hosts file; systemd uses the same name.
-const GATEWAY: &str = "_gateway";
+const GATEWAY_HOSTNAME: &str = "_gateway";
 /// The base of `/etc/hosts` if neither the allocation's network nor the host supplies one.
-const HOSTS: &str =
+const DEFAULT_HOSTS: &str =
     "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
 
 /// The name resolution settings of one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names(names::Names);
+pub struct NameResolution(names::NameResolution);
 
-impl Names {
+impl NameResolution {
     /// Parses `extra_hosts` and `dns_*`. `gateway` is the address that `host-gateway` stands for.
-    pub fn read(config: &Reader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
-        names::Names::read(config, gateway).map(Self)
+    pub fn read(config: &ConfigReader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
+        names::NameResolution::read(config, gateway).map(Self)
     }
 
     /// Uses the agent's name servers unless the task names its own.
-    pub fn or_servers(mut self, servers: &[String]) -> Self {
+    pub fn with_default_servers(mut self, servers: &[String]) -> Self {
         if self.0.servers.is_empty() {
             self.0.servers = servers.to_vec();
         }
@@ -41,14 +41,14 @@ impl Names {
     }
 
     /// Builds `/etc/hosts`. `hostname` maps to the container's address unless `base` already has an entry for it.
-    fn hosts(&self, base: &str, hostname: &str, own_address: &str) -> String {
+    fn hosts(&self, base: &str, hostname: &str, container_address: &str) -> String {
         let mut text = base.to_owned();
         if !text.ends_with('\n') && !text.is_empty() {
             text.push('\n');
         }
-        if !hostname.is_empty() && address_of(base, hostname).is_none() {
+        if !hostname.is_empty() && lookup_host(base, hostname).is_none() {
             let short = hostname.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
-            text.push_str(&format!("{own_address} {hostname}{short}\n"));
+            text.push_str(&format!("{container_address} {hostname}{short}\n"));
         }
         for (address, name) in &self.0.hosts {
             text.push_str(&format!("{address} {name}\n"));
@@ -58,17 +58,17 @@ impl Names {
 
     /// Builds `/etc/resolv.conf`. The task's settings replace the corresponding lines of `base`.
     fn resolv_conf(&self, base: &str) -> String {
-        let names::Names { servers, searches, options, .. } = &self.0;
+        let names::NameResolution { servers, search_domains, options, .. } = &self.0;
         let replaced = |line: &str| match line.split_ascii_whitespace().next() {
             Some("nameserver") => !servers.is_empty(),
-            Some("search" | "domain") => !searches.is_empty(),
+            Some("search" | "domain") => !search_domains.is_empty(),
             Some("options") => !options.is_empty(),
             _ => false,
         };
         let mut text: String = base.lines().filter(|line| !replaced(line)).map(|line| format!("{line}\n")).collect();
         text.extend(servers.iter().map(|server| format!("nameserver {server}\n")));
-        if !searches.is_empty() {
-            text.push_str(&format!("search {}\n", searches.join(" ")));
+        if !search_domains.is_empty() {
+            text.push_str(&format!("search {}\n", search_domains.join(" ")));
         }
         if !options.is_empty() {
             text.push_str(&format!("options {}\n", options.join(" ")));
@@ -89,13 +89,14 @@ impl Names {
     ) -> io::Result<Vec<Mount>> {
         // A Latin-1 comment must not cause the whole file to be dropped.
         let read_host_file = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        let own_address = address.map_or("127.0.1.1", |address| if address.is_empty() { "127.0.0.1" } else { address });
-        let base = match find(network_files, HOSTS_FILE) {
+        let container_address =
+            address.map_or("127.0.1.1", |address| if address.is_empty() { "127.0.0.1" } else { address });
+        let base = match find_source(network_files, HOSTS_FILE) {
             Some(path) => Some(fs::read_to_string(path)?),
             None => Some(read_host_file(HOSTS_FILE)).filter(|text| address.is_none() && !text.is_empty()),
         };
-        let hosts = self.hosts(base.as_deref().unwrap_or(HOSTS), hostname, own_address);
-        let resolver = match find(network_files, RESOLVER_FILE) {
+        let hosts = self.hosts(base.as_deref().unwrap_or(DEFAULT_HOSTS), hostname, container_address);
+        let resolver = match find_source(network_files, RESOLVER_FILE) {
             Some(path) => fs::read_to_string(path)?,
             None => read_host_file(RESOLVER_FILE),
         };
@@ -108,27 +109,28 @@ impl Names {
             mounts.push(Mount::bind(path, Path::new("/etc").join(name), Access::ReadWrite));
         }
         let is_generated = |target: &Path| mounts.iter().any(|mount| mount.target == target);
-        let others: Vec<_> = network_files.iter().filter(|(_, target)| !is_generated(target)).cloned().collect();
-        mounts.extend(others.into_iter().map(|(path, target)| Mount::bind(path, target, Access::ReadOnly)));
+        let other_files: Vec<_> = network_files.iter().filter(|(_, target)| !is_generated(target)).cloned().collect();
+        mounts.extend(other_files.into_iter().map(|(path, target)| Mount::bind(path, target, Access::ReadOnly)));
         Ok(mounts)
     }
 }
 
 /// Returns the address at which a container reaches the host: loopback with host networking, otherwise the network's
 /// gateway. Returns `None` if the gateway is another machine, as with macvlan.
-pub fn gateway(network_files: &[(PathBuf, PathBuf)], host_network: bool) -> Option<IpAddr> {
+pub fn host_gateway(network_files: &[(PathBuf, PathBuf)], host_network: bool) -> Option<IpAddr> {
     if host_network {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
-    let gateway = address_of(&fs::read_to_string(find(network_files, HOSTS_FILE)?).ok()?, GATEWAY)?;
+    let gateway = lookup_host(&fs::read_to_string(find_source(network_files, HOSTS_FILE)?).ok()?, GATEWAY_HOSTNAME)?;
     is_local_address(gateway).then_some(gateway)
 }
 
 /// Whether `address` is local: the route to a local address has that address as its source. No packet is sent.
 fn is_local_address(address: IpAddr) -> bool {
-    let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let bind_address: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let source = || {
-        let socket = UdpSocket::bind((any, 0))?;
+        let socket = UdpSocket::bind((bind_address, 0))?;
         socket.connect((address, 9))?;
         socket.local_addr()
     };
@@ -136,18 +138,18 @@ fn is_local_address(address: IpAddr) -> bool {
 }
 
 /// Returns the host file that is bound at the path `container_path`.
-fn find<'a>(network_files: &'a [(PathBuf, PathBuf)], container_path: &str) -> Option<&'a Path> {
+fn find_source<'a>(network_files: &'a [(PathBuf, PathBuf)], container_path: &str) -> Option<&'a Path> {
     network_files.iter().find(|(_, target)| target == Path::new(container_path)).map(|(path, _)| path.as_path())
 }
 
 /// Looks up a name in the text of a hosts file.
-fn address_of(hosts: &str, name: &str) -> Option<IpAddr> {
-    let named = |line: &str| -> Option<IpAddr> {
+fn lookup_host(hosts: &str, name: &str) -> Option<IpAddr> {
+    let match_line = |line: &str| -> Option<IpAddr> {
         let mut words = line.split('#').next()?.split_ascii_whitespace();
         let address = words.next()?.parse().ok()?;
         words.any(|word| word == name).then_some(address)
     };
-    hosts.lines().find_map(named)
+    hosts.lines().find_map(match_line)
 }
 
 #[cfg(test)]
@@ -156,9 +158,9 @@ mod tests {
     use nomadd_taskconfig::docker::keys::KEYS;
     use serde_json::{Value, json};
 
-    fn names(mut config: Value, gateway: Option<IpAddr>) -> Result<Names, String> {
+    fn names(mut config: Value, gateway: Option<IpAddr>) -> Result<NameResolution, String> {
         config["image"] = json!("x");
-        Names::read(&Reader::interpolated("docker", &KEYS, &config).unwrap(), gateway)
+        NameResolution::read(&ConfigReader::interpolated("docker", &KEYS, &config).unwrap(), gateway)
             .map_err(|error| error.to_string())
     }
 
@@ -166,12 +168,12 @@ mod tests {
     fn extra_hosts_are_added_and_dns_keys_replace_the_hosts_settings() {
         let config = json!({"extra_hosts": ["db:10.0.0.1", "six:[fd00::1]", "host.docker.internal:host-gateway"],
             "dns_servers": ["10.0.0.2"], "dns_options": ["ndots:1"]});
-        let names = names(config, gateway(&[], true)).unwrap();
+        let names = names(config, host_gateway(&[], true)).unwrap();
         let expected = "127.0.0.1 localhost\n127.0.1.1 me\n10.0.0.1 db\nfd00::1 six\n127.0.0.1 host.docker.internal\n";
         assert_eq!(names.hosts("127.0.0.1 localhost\n", "me", "127.0.1.1"), expected);
         let base = "search a.b\nnameserver 1.1.1.1\noptions x\n";
         assert_eq!(names.resolv_conf(base), "search a.b\nnameserver 10.0.0.2\noptions ndots:1\n");
-        assert_eq!(Names::default().resolv_conf(base), base);
+        assert_eq!(NameResolution::default().resolv_conf(base), base);
     }
 
     #[test]
@@ -189,28 +191,28 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_network_and_of_the_host_are_known_in_the_container() {
+    fn container_hosts_file_includes_network_and_host_entries() {
         let temp_dir = std::env::temp_dir().join(format!("nomadd-hosts-{}", std::process::id()));
         fs::create_dir_all(&temp_dir).unwrap();
         let network_files = [(temp_dir.join("given"), PathBuf::from(HOSTS_FILE))];
         // The gateway must be a local address, as a bridge's is.
         fs::write(&network_files[0].0, "127.0.0.1 _gateway\n172.26.64.2 web\n").unwrap();
-        let written = |network_files: &[(PathBuf, PathBuf)], host_network| {
+        let write_hosts = |network_files: &[(PathBuf, PathBuf)], host_network| {
             let config = json!({"extra_hosts": ["host.docker.internal:host-gateway"]});
-            let names = names(config, gateway(network_files, host_network)).unwrap();
+            let names = names(config, host_gateway(network_files, host_network)).unwrap();
             names.write(&temp_dir, network_files, "web", (!host_network).then_some("172.26.64.2")).unwrap();
             fs::read_to_string(temp_dir.join("hosts")).unwrap()
         };
         let expected = "127.0.0.1 _gateway\n172.26.64.2 web\n127.0.0.1 host.docker.internal\n";
-        assert_eq!(written(&network_files, false), expected);
+        assert_eq!(write_hosts(&network_files, false), expected);
         // A network that was created only for port mapping has no entry for the hostname. RabbitMQ and others do not
         // start without one.
         fs::write(&network_files[0].0, "127.0.0.1 _gateway\n").unwrap();
-        assert_eq!(written(&network_files, false), expected);
+        assert_eq!(write_hosts(&network_files, false), expected);
         fs::write(&network_files[0].0, "192.0.2.1 _gateway\n").unwrap();
-        assert_eq!(gateway(&network_files, false), None, "another machine is not the host");
-        let of_host = fs::read_to_string(HOSTS_FILE).unwrap_or_default();
-        assert!(written(&[], true).starts_with(&of_host));
+        assert_eq!(host_gateway(&network_files, false), None, "another machine is not the host");
+        let host_file = fs::read_to_string(HOSTS_FILE).unwrap_or_default();
+        assert!(write_hosts(&[], true).starts_with(&host_file));
         fs::remove_dir_all(temp_dir).unwrap();
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nomadd_oci::image::Healthcheck;
-use nomadd_supervisor::exec::{ExecRequest, Output};
+use nomadd_supervisor::exec::{ExecOutput, ExecRequest};
 use nomadd_supervisor::{ExecSession, Handle};
 use nomadd_text::error_chain;
 use tokio::io::AsyncReadExt as _;
@@ -38,7 +38,7 @@ pub struct CheckConfig {
     command: Vec<String>,
     check_interval: Duration,
     start_check_interval: Duration,
-    limit: Duration,
+    timeout: Duration,
     start_period: Duration,
     retries: u32,
 }
@@ -59,7 +59,7 @@ impl CheckConfig {
             command,
             check_interval,
             start_check_interval: positive_duration(start_interval).unwrap_or(DEFAULT_START_INTERVAL).max(MIN_INTERVAL),
-            limit: positive_duration(timeout).unwrap_or(DEFAULT_INTERVAL),
+            timeout: positive_duration(timeout).unwrap_or(DEFAULT_INTERVAL),
             start_period: positive_duration(start_period).unwrap_or_default(),
             retries: u32::try_from(*retries).ok().filter(|retries| *retries > 0).unwrap_or(DEFAULT_RETRIES),
         })
@@ -89,23 +89,23 @@ impl HealthTracker {
     }
 
     /// Returns the delay before the next check.
-    fn check_interval(&self, rules: &CheckConfig, age: Duration) -> Duration {
-        let is_in_start_period = self.health == Health::Starting && age < rules.start_period;
-        if is_in_start_period { rules.start_check_interval } else { rules.check_interval }
+    fn check_interval(&self, config: &CheckConfig, age: Duration) -> Duration {
+        let is_in_start_period = self.health == Health::Starting && age < config.start_period;
+        if is_in_start_period { config.start_check_interval } else { config.check_interval }
     }
 
     /// Records a check result and returns the event message, if one is due.
-    fn take(&mut self, rules: &CheckConfig, age: Duration, result: Result<(), String>) -> Option<String> {
+    fn record(&mut self, config: &CheckConfig, age: Duration, result: Result<(), String>) -> Option<String> {
         let reason = match result {
             Ok(()) => {
                 (self.health, self.failures) = (Health::Healthy, 0);
                 String::new()
             }
             // Failures during the start period do not count.
-            Err(_) if self.health == Health::Starting && age < rules.start_period => return None,
+            Err(_) if self.health == Health::Starting && age < config.start_period => return None,
             Err(reason) => {
                 self.failures = self.failures.saturating_add(1);
-                if self.failures >= rules.retries {
+                if self.failures >= config.retries {
                     self.health = Health::Unhealthy;
                 }
                 reason
@@ -137,9 +137,9 @@ pub async fn watch(
     env: impl FnOnce() -> BTreeMap<String, String>,
     mut emit: impl FnMut(DriverEvent),
 ) {
-    let Some(rules) = lifecycle.healthcheck.as_ref().and_then(CheckConfig::from_image) else { return pending().await };
+    let Some(config) = lifecycle.healthcheck.as_ref().and_then(CheckConfig::from_image) else { return pending().await };
     let request = ExecRequest {
-        argv: rules.command.clone(),
+        argv: config.command.clone(),
         terminal: None,
         env: env(),
         working_directory: PathBuf::from("/"),
@@ -149,16 +149,16 @@ pub async fn watch(
     let started_at = Instant::now();
     let mut tracker = HealthTracker::new();
     loop {
-        sleep(tracker.check_interval(&rules, started_at.elapsed())).await;
-        let result = run_check(handle, &request, rules.limit).await;
-        if let Some(message) = tracker.take(&rules, started_at.elapsed(), result) {
+        sleep(tracker.check_interval(&config, started_at.elapsed())).await;
+        let result = run_check(handle, &request, config.timeout).await;
+        if let Some(message) = tracker.record(&config, started_at.elapsed(), result) {
             emit(DriverEvent { message, image: lifecycle.image.clone() });
         }
     }
 }
 
 /// Runs the check once. The error describes why it failed.
-async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<(), String> {
+async fn run_check(handle: &Handle, request: &ExecRequest, check_timeout: Duration) -> Result<(), String> {
     let session = handle.exec(request.clone()).await.map_err(|error| error_chain(&error))?;
     let ExecSession { stdin, stdout, stderr, control } = session;
     drop(stdin);
@@ -167,19 +167,19 @@ async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> R
         let mut reading =
             std::pin::pin!(async { tokio::join!(read_capped(stdout, &mut out), read_capped(stderr, &mut err)) });
         let waiting = async {
-            let mut is_read = false;
+            let mut is_drained = false;
             let status = loop {
                 tokio::select! {
                     status = control.wait() => break status,
-                    _ = &mut reading, if !is_read => is_read = true,
+                    _ = &mut reading, if !is_drained => is_drained = true,
                 }
             };
-            if !is_read {
+            if !is_drained {
                 drop(timeout(OUTPUT_GRACE, &mut reading).await);
             }
             status
         };
-        timeout(limit, waiting).await
+        timeout(check_timeout, waiting).await
     };
     let text = String::from_utf8_lossy(if out.is_empty() { &err } else { &out }).trim().replace(['\n', '\r'], " ");
     match status {
@@ -190,15 +190,15 @@ async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> R
             // The signal reaches the whole process group. Dropping the session kills the rest.
             drop(control.signal(SIGTERM));
             drop(timeout(OUTPUT_GRACE, control.wait()).await);
-            Err(format!("timed out after {limit:?}"))
+            Err(format!("timed out after {check_timeout:?}"))
         }
     }
 }
 
 /// Reads to the end, keeping only the first `MAX_OUTPUT_BYTES`.
-async fn read_capped(mut from: Output, captured: &mut Vec<u8>) {
+async fn read_capped(mut output: ExecOutput, captured: &mut Vec<u8>) {
     let mut buffer = [0; 1024];
-    while let Ok(count @ 1..) = from.read(&mut buffer).await {
+    while let Ok(count @ 1..) = output.read(&mut buffer).await {
         captured.extend_from_slice(&buffer[..count.min(MAX_OUTPUT_BYTES - captured.len())]);
     }
 }
@@ -209,7 +209,7 @@ mod tests {
 
     const SECOND: i64 = 1_000_000_000;
 
-    fn rules(test: &[&str], start_period: i64) -> Option<CheckConfig> {
+    fn check_config(test: &[&str], start_period: i64) -> Option<CheckConfig> {
         let test = test.iter().map(|word| (*word).to_owned()).collect();
         CheckConfig::from_image(&Healthcheck {
             test,
@@ -222,15 +222,15 @@ mod tests {
 
     #[test]
     fn unset_healthcheck_fields_get_dockers_defaults() {
-        let rules = |test: &[&str]| rules(test, 0).map(|rules| rules.command.join(" "));
-        assert_eq!(rules(&["CMD", "curl", "-f"]).as_deref(), Some("curl -f"));
-        assert_eq!(rules(&["CMD-SHELL", "a || b"]).as_deref(), Some("/bin/sh -c a || b"));
-        assert_eq!((rules(&["NONE"]), rules(&[]), rules(&["CMD"])), (None, None, None));
-        let default_value =
+        let command_line = |test: &[&str]| check_config(test, 0).map(|command_line| command_line.command.join(" "));
+        assert_eq!(command_line(&["CMD", "curl", "-f"]).as_deref(), Some("curl -f"));
+        assert_eq!(command_line(&["CMD-SHELL", "a || b"]).as_deref(), Some("/bin/sh -c a || b"));
+        assert_eq!((command_line(&["NONE"]), command_line(&[]), command_line(&["CMD"])), (None, None, None));
+        let defaults =
             CheckConfig::from_image(&Healthcheck { test: vec!["CMD".into(), "x".into()], ..Healthcheck::default() })
                 .unwrap();
         assert_eq!(
-            (default_value.check_interval, default_value.limit, default_value.retries),
+            (defaults.check_interval, defaults.timeout, defaults.retries),
             (DEFAULT_INTERVAL, DEFAULT_INTERVAL, 3)
         );
         let too_frequent = Healthcheck { test: vec!["CMD".into(), "x".into()], interval: 1, ..Healthcheck::default() };
@@ -239,29 +239,36 @@ mod tests {
 
     #[test]
     fn consecutive_failures_and_the_recovery_are_each_reported_once() {
-        let rules = rules(&["CMD", "x"], 10 * SECOND).unwrap();
+        let config = check_config(&["CMD", "x"], 10 * SECOND).unwrap();
         let mut tracker = HealthTracker::new();
-        let mut take = |age, passed: bool| {
-            tracker.take(&rules, Duration::from_secs(age), if passed { Ok(()) } else { Err("exit code 1".to_owned()) })
+        let mut record = |age, passed: bool| {
+            tracker.record(
+                &config,
+                Duration::from_secs(age),
+                if passed { Ok(()) } else { Err("exit code 1".to_owned()) },
+            )
         };
         // Failures in the start period are ignored, and a single later failure is below the threshold.
-        assert_eq!([take(1, false), take(5, false), take(9, false), take(11, false)], [None, None, None, None]);
-        let reported = take(12, false).unwrap();
+        assert_eq!([record(1, false), record(5, false), record(9, false), record(11, false)], [None, None, None, None]);
+        let reported = record(12, false).unwrap();
         assert!(reported.ends_with("failed 2 times in a row: exit code 1"), "{reported}");
-        assert_eq!([take(13, false), take(14, true), take(15, false), take(16, false)], [None, None, None, None]);
+        assert_eq!(
+            [record(13, false), record(14, true), record(15, false), record(16, false)],
+            [None, None, None, None]
+        );
         // The state changed twice within the minimum interval and is back at the reported one.
-        assert_eq!(take(400, false), None);
-        assert_eq!(take(401, true).as_deref(), Some("Container is healthy again"));
-        assert_eq!(take(402, true), None);
+        assert_eq!(record(400, false), None);
+        assert_eq!(record(401, true).as_deref(), Some("Container is healthy again"));
+        assert_eq!(record(402, true), None);
     }
 
     #[test]
     fn checks_run_more_often_during_the_start_period() {
-        let rules = rules(&["CMD", "x"], 60 * SECOND).unwrap();
+        let config = check_config(&["CMD", "x"], 60 * SECOND).unwrap();
         let mut tracker = HealthTracker::new();
-        assert_eq!(tracker.check_interval(&rules, Duration::ZERO), DEFAULT_START_INTERVAL);
-        assert_eq!(tracker.check_interval(&rules, Duration::from_secs(61)), rules.check_interval);
-        assert_eq!(tracker.take(&rules, Duration::from_secs(5), Ok(())), None);
-        assert_eq!(tracker.check_interval(&rules, Duration::from_secs(6)), rules.check_interval);
+        assert_eq!(tracker.check_interval(&config, Duration::ZERO), DEFAULT_START_INTERVAL);
+        assert_eq!(tracker.check_interval(&config, Duration::from_secs(61)), config.check_interval);
+        assert_eq!(tracker.record(&config, Duration::from_secs(5), Ok(())), None);
+        assert_eq!(tracker.check_interval(&config, Duration::from_secs(6)), config.check_interval);
     }
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 /// The file in the container's directory. Its name is part of the on-disk format.
-const FILE: &str = "care.json";
+const LIFECYCLE_FILE: &str = "care.json";
 
 /// The stored settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct ImageLifecycle {
 }
 
 /// Adds the `NAME=VALUE` entries of `defaults` whose names are not yet in `env`.
-pub fn fill(env: &mut BTreeMap<String, String>, defaults: &[String]) {
+pub fn add_env_defaults(env: &mut BTreeMap<String, String>, defaults: &[String]) {
     for (name, value) in defaults.iter().filter_map(|text| text.split_once('=')) {
         env.entry(name.to_owned()).or_insert_with(|| value.to_owned());
     }
@@ -41,20 +41,20 @@ pub fn fill(env: &mut BTreeMap<String, String>, defaults: &[String]) {
 
 /// Keeps the first `NAME=VALUE` entry of each name. An image can repeat a name 100,000 times, and every exec reads the
 /// stored list.
-pub fn distinct(all: impl Iterator<Item = String>) -> Vec<String> {
+pub fn dedup_env(entries: impl Iterator<Item = String>) -> Vec<String> {
     let mut names = BTreeSet::new();
-    all.filter(|text| text.split_once('=').is_some_and(|(name, _)| names.insert(name.to_owned()))).collect()
+    entries.filter(|text| text.split_once('=').is_some_and(|(name, _)| names.insert(name.to_owned()))).collect()
 }
 
 impl ImageLifecycle {
     /// Stores the settings in the container's directory.
     pub fn write(&self, container_directory: &Path) -> io::Result<()> {
-        std::fs::write(container_directory.join(FILE), serde_json::to_vec(self)?)
+        std::fs::write(container_directory.join(LIFECYCLE_FILE), serde_json::to_vec(self)?)
     }
 
     /// Loads the settings. A container of an earlier release has none and gets the defaults.
     pub async fn read(container_directory: &Path) -> Self {
-        let path = container_directory.join(FILE);
+        let path = container_directory.join(LIFECYCLE_FILE);
         // The file can be large, so it is read off the reactor.
         let read = move || -> Option<Self> { serde_json::from_slice(&std::fs::read(path).ok()?).ok() };
         tokio::task::spawn_blocking(read).await.ok().flatten().unwrap_or_default()
@@ -69,14 +69,14 @@ pub struct ContainerProcess {
 }
 
 /// Wraps a handle in a [`ContainerProcess`].
-pub fn wrap(inner: Handle, container_directory: PathBuf) -> Handle {
+pub fn wrap_container(inner: Handle, container_directory: PathBuf) -> Handle {
     Handle::new(ContainerProcess { inner, container_directory })
 }
 
 #[async_trait]
 impl Process for ContainerProcess {
-    fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
-        self.inner.exit()
+    fn watch_exit(&self) -> watch::Receiver<Option<ExitStatus>> {
+        self.inner.watch_exit()
     }
 
     async fn signal(&self, signal: i32) -> Result<(), SignalError> {
@@ -102,7 +102,7 @@ impl Process for ContainerProcess {
     }
 
     async fn exec(&self, mut request: ExecRequest) -> Result<ExecSession, ExecError> {
-        fill(&mut request.env, &ImageLifecycle::read(&self.container_directory).await.env);
+        add_env_defaults(&mut request.env, &ImageLifecycle::read(&self.container_directory).await.env);
         self.inner.exec(request).await
     }
 
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn only_the_first_value_of_a_repeated_image_variable_is_stored() {
-        let all = ["A=1", "B=", "A=2", "none", "A=1", "B=x=y"].map(str::to_owned);
-        assert_eq!(distinct(all.into_iter()), ["A=1", "B="]);
+        let entries = ["A=1", "B=", "A=2", "none", "A=1", "B=x=y"].map(str::to_owned);
+        assert_eq!(dedup_env(entries.into_iter()), ["A=1", "B="]);
     }
 }

@@ -18,7 +18,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 /// Mounts the `number`th file system of the container `id`, and returns the mount point.
 pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) -> io::Result<PathBuf> {
     let Filesystem { kind, device, options } = filesystem;
-    let path = directory(store, id).join(number.to_string());
+    let path = mounts_directory(store, id).join(number.to_string());
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     let mounted = split_options(options).and_then(|(flags, data)| {
         rustix::mount::mount(device, &path, kind, flags, CString::new(data)?.as_c_str())?;
@@ -32,16 +32,16 @@ pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) ->
     });
     // The options stay out of the message, since they may hold a password.
     mounted.map(|()| path).map_err(|error| {
-        let is_unknown = error.raw_os_error() == Some(Errno::NODEV.raw_os_error());
-        let advice =
-            if is_unknown { format!("; load the kernel module with `modprobe {kind}`") } else { String::new() };
-        io::Error::other(format!("cannot mount {device:?} of type {kind:?}: {error}{advice}"))
+        let is_unknown_type = error.raw_os_error() == Some(Errno::NODEV.raw_os_error());
+        let hint =
+            if is_unknown_type { format!("; load the kernel module with `modprobe {kind}`") } else { String::new() };
+        io::Error::other(format!("cannot mount {device:?} of type {kind:?}: {error}{hint}"))
     })
 }
 
 /// Unmounts all file systems of a container.
 pub fn unmount_all(store: &Store, id: &str) -> io::Result<()> {
-    let directory = directory(store, id);
+    let directory = mounts_directory(store, id);
     let Ok(entries) = fs::read_dir(&directory) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
@@ -54,7 +54,7 @@ pub fn unmount_all(store: &Store, id: &str) -> io::Result<()> {
     fs::remove_dir(directory)
 }
 
-fn directory(store: &Store, id: &str) -> PathBuf {
+fn mounts_directory(store: &Store, id: &str) -> PathBuf {
     store.root().join("mounts").join(id)
 }
 

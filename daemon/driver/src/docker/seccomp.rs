@@ -41,15 +41,16 @@ struct SyscallRule {
     /// Older profiles have one rule for each call.
     #[serde(default)]
     name: String,
-    action: String,
+    #[serde(rename = "action")]
+    parse_action: String,
     #[serde(default)]
     errno_ret: Option<u16>,
     #[serde(default)]
     args: Option<Vec<Argument>>,
     #[serde(default)]
-    includes: Option<Scope>,
+    includes: Option<RuleConditions>,
     #[serde(default)]
-    excludes: Option<Scope>,
+    excludes: Option<RuleConditions>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -65,7 +66,7 @@ struct Argument {
 /// The `includes` or `excludes` conditions of a rule.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Scope {
+struct RuleConditions {
     #[serde(default)]
     caps: Option<Vec<String>>,
     #[serde(default)]
@@ -98,10 +99,10 @@ pub fn load(path: &str, task_directory: &Path, target: ProfileTarget<'_>) -> Res
         return Err(reject(&"it is empty"));
     }
     let text = nomadd_fs::read_text_from(file, path, MAX_PROFILE_BYTES).map_err(|error| reject(&error.kind))?;
-    read(text.as_bytes(), target).map_err(|reason| reject(&reason))
+    compile_profile(text.as_bytes(), target).map_err(|reason| reject(&reason))
 }
 
-fn read(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, String> {
+fn compile_profile(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let profile: Profile = serde_json::from_slice(text).map_err(|error| {
         let position = format!("line {}, column {}", error.line(), error.column());
         format!("it is not a seccomp profile in Docker's format ({position})")
@@ -110,34 +111,36 @@ fn read(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, String> {
     if !listener_path.is_empty() {
         return Err("it has a listenerPath, but seccomp notification is not supported".to_owned());
     }
-    let default = action(&default_action, default_errno_ret)?;
+    let default = parse_action(&default_action, default_errno_ret)?;
     let mut rules = Vec::new();
-    for calls in syscalls.unwrap_or_default() {
-        let SyscallRule { names, name, action: action_name, errno_ret, args, includes, excludes } = calls;
-        let result = action(&action_name, errno_ret)?;
+    for syscall_rule in syscalls.unwrap_or_default() {
+        let SyscallRule { names, name, parse_action: action_name, errno_ret, args, includes, excludes } = syscall_rule;
+        let result = parse_action(&action_name, errno_ret)?;
         let (includes, excludes) = (includes.unwrap_or_default(), excludes.unwrap_or_default());
         // Like Docker, skip rules whose action equals the default.
-        if result == default || !includes.includes(target) || excludes.excludes(target) {
+        if result == default || !includes.matches_all(target) || excludes.matches_any(target) {
             continue;
         }
         let conditions = args.unwrap_or_default().iter().map(Argument::condition).collect::<Result<Vec<_>, _>>()?;
         let mut indexes = BTreeSet::new();
-        let repeats = !conditions.iter().all(|condition| indexes.insert(condition.argument));
+        let has_repeated_argument = !conditions.iter().all(|condition| indexes.insert(condition.argument));
         let names = names.unwrap_or_default().into_iter().chain(Some(name).filter(|name| !name.is_empty()));
         for name in names {
-            let Some(number) = number(&name) else {
+            let Some(number) = syscall_number(&name) else {
                 // Profiles list the calls of all architectures. An unknown name may be a newer call: an allow rule for
                 // it can be skipped, but a deny rule must not be ignored.
-                if is_known(&name) || result == libc::SECCOMP_RET_ALLOW {
+                if is_known_syscall(&name) || result == libc::SECCOMP_RET_ALLOW {
                     continue;
                 }
                 return Err(format!("it denies the unknown system call {:?}", truncated(&name)));
             };
-            match repeats {
+            match has_repeated_argument {
                 // As in Docker, several conditions on one argument become separate rules.
-                true => {
-                    rules.extend(conditions.iter().map(|one| Rule { number, conditions: vec![*one], action: result }))
-                }
+                true => rules.extend(conditions.iter().map(|single| Rule {
+                    number,
+                    conditions: vec![*single],
+                    action: result,
+                })),
                 false => rules.push(Rule { number, conditions: conditions.clone(), action: result }),
             }
         }
@@ -150,7 +153,7 @@ fn truncated(text: &str) -> String {
 }
 
 /// Converts an `SCMP_ACT_*` name to the filter's return value.
-fn action(action_name: &str, errno: Option<u16>) -> Result<u32, String> {
+fn parse_action(action_name: &str, errno: Option<u16>) -> Result<u32, String> {
     let data = |default_value: i32| u32::from(errno.unwrap_or(default_value as u16));
     Ok(match action_name {
         "SCMP_ACT_ALLOW" => libc::SECCOMP_RET_ALLOW,
@@ -164,12 +167,12 @@ fn action(action_name: &str, errno: Option<u16>) -> Result<u32, String> {
     })
 }
 
-fn number(name: &str) -> Option<u32> {
+fn syscall_number(name: &str) -> Option<u32> {
     name.parse::<syscalls::Sysno>().ok().map(|number| number.id() as u32)
 }
 
 /// Whether the system call exists on any architecture that profiles commonly cover.
-fn is_known(name: &str) -> bool {
+fn is_known_syscall(name: &str) -> bool {
     name.parse::<syscalls::x86::Sysno>().is_ok()
         || name.parse::<syscalls::x86_64::Sysno>().is_ok()
         || name.parse::<syscalls::arm::Sysno>().is_ok()
@@ -196,25 +199,29 @@ impl Argument {
     }
 }
 
-impl Scope {
-    fn includes(&self, target: ProfileTarget<'_>) -> bool {
+impl RuleConditions {
+    fn matches_all(&self, target: ProfileTarget<'_>) -> bool {
         let Self { caps, arches, min_kernel } = self;
         caps.iter().flatten().all(|name| target.capabilities.contains(name))
             && arches.as_ref().is_none_or(|names| names.is_empty() || names.iter().any(|name| name == ARCHITECTURE))
-            && min_kernel.as_ref().is_none_or(|minimum| version(target.kernel) >= version(minimum))
+            && min_kernel
+                .as_ref()
+                .is_none_or(|minimum| parse_kernel_version(target.kernel) >= parse_kernel_version(minimum))
     }
 
-    fn excludes(&self, target: ProfileTarget<'_>) -> bool {
+    fn matches_any(&self, target: ProfileTarget<'_>) -> bool {
         let Self { caps, arches, min_kernel } = self;
         caps.iter().flatten().any(|name| target.capabilities.contains(name))
             || arches.iter().flatten().any(|name| name == ARCHITECTURE)
-            || min_kernel.as_ref().is_some_and(|minimum| version(target.kernel) >= version(minimum))
+            || min_kernel
+                .as_ref()
+                .is_some_and(|minimum| parse_kernel_version(target.kernel) >= parse_kernel_version(minimum))
     }
 }
 
 /// Parses the major and minor number of a kernel version.
-fn version(text: &str) -> (u32, u32) {
-    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+fn parse_kernel_version(text: &str) -> (u32, u32) {
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
@@ -224,21 +231,24 @@ mod tests {
     use nomadd_supervisor::container::seccomp::interpret;
     use serde_json::{Value, json};
 
-    fn program(profile: &Value, capabilities: &[&str]) -> Result<Seccomp, String> {
+    fn compile(profile: &Value, capabilities: &[&str]) -> Result<Seccomp, String> {
         let capabilities = capabilities.iter().map(|name| (*name).to_owned()).collect();
-        read(profile.to_string().as_bytes(), ProfileTarget { capabilities: &capabilities, kernel: "6.1.0-13-amd64" })
+        compile_profile(
+            profile.to_string().as_bytes(),
+            ProfileTarget { capabilities: &capabilities, kernel: "6.1.0-13-amd64" },
+        )
     }
 
     /// Returns the filter's verdict for a system call.
-    fn ask(profile: &Value, capabilities: &[&str], call: libc::c_long, arguments: [u64; 6]) -> u32 {
-        let Seccomp::Program(program) = program(profile, capabilities).unwrap() else { panic!("no program") };
+    fn verdict(profile: &Value, capabilities: &[&str], call: libc::c_long, arguments: [u64; 6]) -> u32 {
+        let Seccomp::Program(program) = compile(profile, capabilities).unwrap() else { panic!("no program") };
         interpret(&program, call as u32, arguments)
     }
 
-    const FORBIDDEN: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
+    const RET_EPERM: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
 
     #[test]
-    fn rules_apply_where_the_profile_says() {
+    fn rules_honor_capability_kernel_and_argument_conditions() {
         let profile = json!({"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": 1, "archMap": [], "syscalls": [
             {"names": ["read", "socketcall", "not_yet_known"], "action": "SCMP_ACT_ALLOW"},
             {"names": ["mount"], "action": "SCMP_ACT_ALLOW", "includes": {"caps": ["CAP_SYS_ADMIN"]}},
@@ -249,37 +259,41 @@ mod tests {
             {"names": ["write"], "action": "SCMP_ACT_ALLOW", "includes": {"arches": ["s390"]}},
             {"name": "clone3", "action": "SCMP_ACT_ERRNO", "errnoRet": 38, "args": null},
         ]});
-        let ask = |capabilities: &[&str], call, first| ask(&profile, capabilities, call, [first, 0, 0, 0, 0, 0]);
+        let verdict_for =
+            |capabilities: &[&str], call, first| verdict(&profile, capabilities, call, [first, 0, 0, 0, 0, 0]);
         let allow = libc::SECCOMP_RET_ALLOW;
-        assert_eq!(ask(&[], libc::SYS_read, 0), allow);
-        assert_eq!((ask(&[], libc::SYS_mount, 0), ask(&["CAP_SYS_ADMIN"], libc::SYS_mount, 0)), (FORBIDDEN, allow));
-        assert_eq!(ask(&[], libc::SYS_clone, libc::SIGCHLD as u64), allow);
-        assert_eq!(ask(&[], libc::SYS_clone, libc::CLONE_NEWUSER as u64), FORBIDDEN);
-        assert_eq!(ask(&["CAP_SYS_ADMIN"], libc::SYS_clone, libc::SIGCHLD as u64), FORBIDDEN);
-        assert_eq!((ask(&[], libc::SYS_ptrace, 0), ask(&[], libc::SYS_bpf, 0)), (allow, FORBIDDEN));
-        assert_eq!(ask(&[], libc::SYS_write, 0), FORBIDDEN);
-        assert_eq!(ask(&[], libc::SYS_clone3, 0), libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
+        assert_eq!(verdict_for(&[], libc::SYS_read, 0), allow);
+        assert_eq!(
+            (verdict_for(&[], libc::SYS_mount, 0), verdict_for(&["CAP_SYS_ADMIN"], libc::SYS_mount, 0)),
+            (RET_EPERM, allow)
+        );
+        assert_eq!(verdict_for(&[], libc::SYS_clone, libc::SIGCHLD as u64), allow);
+        assert_eq!(verdict_for(&[], libc::SYS_clone, libc::CLONE_NEWUSER as u64), RET_EPERM);
+        assert_eq!(verdict_for(&["CAP_SYS_ADMIN"], libc::SYS_clone, libc::SIGCHLD as u64), RET_EPERM);
+        assert_eq!((verdict_for(&[], libc::SYS_ptrace, 0), verdict_for(&[], libc::SYS_bpf, 0)), (allow, RET_EPERM));
+        assert_eq!(verdict_for(&[], libc::SYS_write, 0), RET_EPERM);
+        assert_eq!(verdict_for(&[], libc::SYS_clone3, 0), libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
     }
 
     #[test]
     fn an_invalid_profile_is_rejected_without_quoting_the_file() {
-        let calls = |calls: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [calls]});
+        let profile_with = |profile_with: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [profile_with]});
         for (profile, reason) in [
             (json!({"secret": "word"}), "it is not a seccomp profile in Docker's format (line 1"),
             (json!("word"), "it is not a seccomp profile"),
             (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), "unsupported action \"SCMP_ACT_NOTIFY\""),
             (
-                calls(json!({"names": ["mkdri"], "action": "SCMP_ACT_ERRNO"})),
+                profile_with(json!({"names": ["mkdri"], "action": "SCMP_ACT_ERRNO"})),
                 "denies the unknown system call \"mkdri\"",
             ),
             (
-                calls(
+                profile_with(
                     json!({"names": ["read"], "action": "SCMP_ACT_KILL", "args": [{"index": 6, "value": 0, "op": "SCMP_CMP_EQ"}]}),
                 ),
                 "compares argument 6",
             ),
         ] {
-            let error = program(&profile, &[]).unwrap_err();
+            let error = compile(&profile, &[]).unwrap_err();
             assert!(error.contains(reason) && !error.contains("word"), "{error}");
         }
         let capabilities = BTreeSet::new();

@@ -8,10 +8,10 @@ use nomadd_oci::wire::RegistryAccess;
 use serde_json::Value;
 
 use super::capability;
-use crate::schema::{ConfigError, Key, Kind, Reader, key};
+use crate::schema::{ConfigError, ConfigReader, Key, ValueKind, key};
 
 /// The configuration of a previously installed Docker daemon, whose mirrors and volumes are still honoured.
-pub(super) const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
+pub(super) const DOCKER_DAEMON_CONFIG: &str = "/etc/docker/daemon.json";
 const MAX_DOCKER_FILE_BYTES: u64 = 1 << 20;
 
 /// The plugin's settings.
@@ -30,7 +30,7 @@ pub struct DockerConfig {
     /// The size limit of all unpacked layers, in bytes. Images in use are never removed.
     pub image_disk_limit: Option<u64>,
     /// Whether jobs may mount host paths and named volumes.
-    pub volumes: bool,
+    pub volumes_enabled: bool,
     /// Whether jobs may be privileged.
     pub allow_privileged: bool,
     /// The capabilities that jobs may have.
@@ -68,7 +68,7 @@ impl Default for DockerConfig {
             remove_images: true,
             image_delay: Duration::from_secs(180),
             image_disk_limit: None,
-            volumes: false,
+            volumes_enabled: false,
             allow_privileged: false,
             allow_caps: capability::default_allowed(),
             image_pull_timeout: Duration::from_secs(300),
@@ -88,58 +88,66 @@ impl Default for DockerConfig {
 
 /// The values of `extra_labels` that have an effect.
 const EXTRA_LABELS: [&str; 6] = ["job_id", "job_name", "task_group_name", "namespace", "node_id", "*"];
-const AUTH: [Key; 2] = [key("config", Kind::Text), key("helper", Kind::Text)];
-const TLS: [Key; 3] = [key("cert", Kind::Text), key("key", Kind::Text), key("ca", Kind::Text)];
-const LOGGING: [Key; 4] =
-    [key("type", Kind::Text), key("config", Kind::Map), key("driver", Kind::Text), key("options", Kind::Map)];
-const SOCKET: [Key; 2] = [key("name", Kind::Text), key("socket_path", Kind::Text)];
+const AUTH: [Key; 2] = [key("config", ValueKind::Str), key("helper", ValueKind::Str)];
+const TLS: [Key; 3] = [key("cert", ValueKind::Str), key("key", ValueKind::Str), key("ca", ValueKind::Str)];
+const LOGGING: [Key; 4] = [
+    key("type", ValueKind::Str),
+    key("config", ValueKind::Map),
+    key("driver", ValueKind::Str),
+    key("options", ValueKind::Map),
+];
+const SOCKET: [Key; 2] = [key("name", ValueKind::Str), key("socket_path", ValueKind::Str)];
 const DANGLING: [Key; 4] = [
-    key("enabled", Kind::Bool),
-    key("dry_run", Kind::Bool),
-    key("period", Kind::Time),
-    key("creation_grace", Kind::Time),
+    key("enabled", ValueKind::Bool),
+    key("dry_run", ValueKind::Bool),
+    key("period", ValueKind::Duration),
+    key("creation_grace", ValueKind::Duration),
 ];
 const GC: [Key; 5] = [
-    key("image", Kind::Bool),
-    key("image_delay", Kind::Time),
-    key("image_disk_limit_mb", Kind::Number),
-    key("container", Kind::Bool),
-    key("dangling_containers", Kind::Blocks(&DANGLING)),
+    key("image", ValueKind::Bool),
+    key("image_delay", ValueKind::Duration),
+    key("image_disk_limit_mb", ValueKind::Number),
+    key("container", ValueKind::Bool),
+    key("dangling_containers", ValueKind::Blocks(&DANGLING)),
 ];
-const VOLUMES: [Key; 2] = [key("enabled", Kind::Bool), key("selinuxlabel", Kind::Text)];
-const MODES: [Key; 4] =
-    [key("pid", Kind::Texts), key("ipc", Kind::Texts), key("userns", Kind::Texts), key("uts", Kind::Texts)];
+const VOLUMES: [Key; 2] = [key("enabled", ValueKind::Bool), key("selinuxlabel", ValueKind::Str)];
+const MODES: [Key; 4] = [
+    key("pid", ValueKind::TextList),
+    key("ipc", ValueKind::TextList),
+    key("userns", ValueKind::TextList),
+    key("uts", ValueKind::TextList),
+];
 const KEYS: [Key; 30] = [
-    key("enabled", Kind::Bool),
-    key("allow_caps", Kind::Texts),
-    key("allow_privileged", Kind::Bool),
-    key("allow_runtimes", Kind::Texts),
-    key("allowed_modes", Kind::Blocks(&MODES)),
-    key("auth", Kind::Blocks(&AUTH)),
-    key("container_exists_attempts", Kind::Number),
-    key("disable_log_collection", Kind::Bool),
-    key("endpoint", Kind::Text),
-    key("extra_labels", Kind::Texts),
-    key("gc", Kind::Blocks(&GC)),
-    key("image_pull_timeout", Kind::Time),
-    key("infra_image", Kind::Text),
-    key("infra_image_pull_timeout", Kind::Time),
-    key("insecure_registries", Kind::Texts),
-    key("logging", Kind::Blocks(&LOGGING)),
-    key("nvidia_runtime", Kind::Text),
-    key("oom_score_adj", Kind::Number),
-    key("pids_limit", Kind::Number),
-    key("pull_activity_timeout", Kind::Time),
-    key("registry_mirrors", Kind::Texts),
-    key("certs_dirs", Kind::Texts),
-    key("dns_servers", Kind::Texts),
-    key("socket", Kind::Blocks(&SOCKET)),
-    key("socket_path", Kind::Text),
-    key("tls", Kind::Blocks(&TLS)),
-    key("volumes", Kind::Blocks(&VOLUMES)),
-    key("windows_allow_insecure_container_admin", Kind::Bool),
-    key("recover_stopped", Kind::Bool),
-    key("client_http_timeout", Kind::Time),
+    key("enabled", ValueKind::Bool),
+    key("allow_caps", ValueKind::TextList),
+    key("allow_privileged", ValueKind::Bool),
+    key("allow_runtimes", ValueKind::TextList),
+    key("allowed_modes", ValueKind::Blocks(&MODES)),
+    key("auth", ValueKind::Blocks(&AUTH)),
+    key("container_exists_attempts", ValueKind::Number),
+    key("disable_log_collection", ValueKind::Bool),
+    key("endpoint", ValueKind::Str),
+    key("extra_labels", ValueKind::TextList),
+    key("gc", ValueKind::Blocks(&GC)),
+    key("image_pull_timeout", ValueKind::Duration),
+    key("infra_image", ValueKind::Str),
+    key("infra_image_pull_timeout", ValueKind::Duration),
+    key("insecure_registries", ValueKind::TextList),
+    key("logging", ValueKind::Blocks(&LOGGING)),
+    key("nvidia_runtime", ValueKind::Str),
+    key("oom_score_adj", ValueKind::Number),
+    key("pids_limit", ValueKind::Number),
+    key("pull_activity_timeout", ValueKind::Duration),
+    key("registry_mirrors", ValueKind::TextList),
+    key("certs_dirs", ValueKind::TextList),
+    key("dns_servers", ValueKind::TextList),
+    key("socket", ValueKind::Blocks(&SOCKET)),
+    key("socket_path", ValueKind::Str),
+    key("tls", ValueKind::Blocks(&TLS)),
+    key("volumes", ValueKind::Blocks(&VOLUMES)),
+    key("windows_allow_insecure_container_admin", ValueKind::Bool),
+    key("recover_stopped", ValueKind::Bool),
+    key("client_http_timeout", ValueKind::Duration),
 ];
 /// Keys that only matter to a Docker or Podman daemon. They are accepted with a warning.
 const IGNORED_KEYS: [&str; 7] = [
@@ -155,61 +163,61 @@ const IGNORED_KEYS: [&str; 7] = [
 impl DockerConfig {
     /// Parses the block and returns the settings with any warnings.
     pub fn read(driver: &str, settings: &Value) -> Result<(Self, Vec<String>), ConfigError> {
-        let read = Reader::interpolated(driver, &KEYS, settings)?;
+        let reader = ConfigReader::interpolated(driver, &KEYS, settings)?;
         let mut config = Self::default();
         let mut warnings = Vec::new();
-        for key in IGNORED_KEYS.iter().filter(|key| read.has(key)) {
+        for key in IGNORED_KEYS.iter().filter(|key| reader.has(key)) {
             warnings
                 .push(format!("plugin {driver:?}: config key {key:?} has no effect: there is no Docker daemon here"));
         }
-        if let Some(key) = ["endpoint", "socket", "socket_path", "tls"].into_iter().find(|key| read.has(key)) {
+        if let Some(key) = ["endpoint", "socket", "socket_path", "tls"].into_iter().find(|key| reader.has(key)) {
             let reason = "names a container daemon, but this agent runs containers itself: remove the key";
-            return Err(read.error(key, reason));
+            return Err(reader.error(key, reason));
         }
-        let runtimes = read.texts("allow_runtimes");
-        if let Some(other) = runtimes.iter().find(|name| !matches!(name.as_str(), "runc" | "nvidia")) {
-            let reason = format!("contains {other:?}, but other runtimes are not supported: remove it");
-            return Err(read.error("allow_runtimes", &reason));
+        let runtimes = reader.strings("allow_runtimes");
+        if let Some(invalid) = runtimes.iter().find(|name| !matches!(name.as_str(), "runc" | "nvidia")) {
+            let reason = format!("contains {invalid:?}, but other runtimes are not supported: remove it");
+            return Err(reader.error("allow_runtimes", &reason));
         }
-        if read.has("enabled") {
-            config.enabled = read.is_true("enabled");
+        if reader.has("enabled") {
+            config.enabled = reader.is_true("enabled");
         }
-        for auth in read.blocks("auth", &AUTH)? {
-            config.auth_file = Some(auth.text("config")).filter(|path| !path.is_empty()).map(PathBuf::from);
-            config.auth_helper = Some(auth.text("helper")).filter(|name| !name.is_empty());
+        for auth in reader.blocks("auth", &AUTH)? {
+            config.auth_file = Some(auth.string("config")).filter(|path| !path.is_empty()).map(PathBuf::from);
+            config.auth_helper = Some(auth.string("helper")).filter(|name| !name.is_empty());
         }
-        for gc in read.blocks("gc", &GC)? {
+        for gc in reader.blocks("gc", &GC)? {
             if gc.has("image") {
                 config.remove_images = gc.is_true("image");
             }
-            config.image_delay = gc.time("image_delay").unwrap_or(config.image_delay);
-            config.image_disk_limit = positive(&gc, "image_disk_limit_mb")?.map(|limit| limit << 20);
+            config.image_delay = gc.duration("image_delay").unwrap_or(config.image_delay);
+            config.image_disk_limit = positive_number(&gc, "image_disk_limit_mb")?.map(|limit| limit << 20);
             if gc.has("container") && !gc.is_true("container") {
                 let reason = "is false, but exited containers are always removed: remove the key";
-                return Err(read.error("gc.container", reason));
+                return Err(reader.error("gc.container", reason));
             }
             for dangling in gc.blocks("dangling_containers", &DANGLING)? {
                 if dangling.is_true("dry_run") || (dangling.has("enabled") && !dangling.is_true("enabled")) {
                     let reason = "would keep orphaned containers, but they are always removed: remove the block";
-                    return Err(read.error("gc.dangling_containers", reason));
+                    return Err(reader.error("gc.dangling_containers", reason));
                 }
             }
         }
-        for volumes in read.blocks("volumes", &VOLUMES)? {
-            config.volumes = volumes.is_true("enabled");
-            if !volumes.text("selinuxlabel").is_empty() {
+        for volumes in reader.blocks("volumes", &VOLUMES)? {
+            config.volumes_enabled = volumes.is_true("enabled");
+            if !volumes.string("selinuxlabel").is_empty() {
                 let text = "config key \"volumes.selinuxlabel\" has no effect: containers get no SELinux labels, so their volumes need none";
                 warnings.push(format!("plugin {driver:?}: {text}"));
             }
         }
-        for logging in read.blocks("logging", &LOGGING)? {
-            let kind = logging.text(if logging.has("type") { "type" } else { "driver" });
+        for logging in reader.blocks("logging", &LOGGING)? {
+            let kind = logging.string(if logging.has("type") { "type" } else { "driver" });
             match kind.as_str() {
                 "" | "json-file" | "journald" | "local" | "nomad" => {}
                 "none" => config.disable_log_collection = true,
                 _ => {
                     let reason = format!("is {kind:?}; use json-file, journald or none");
-                    return Err(read.error("logging.type", &reason));
+                    return Err(reader.error("logging.type", &reason));
                 }
             }
             for key in ["config", "options"].into_iter().filter(|key| !logging.map(key).is_empty()) {
@@ -217,39 +225,40 @@ impl DockerConfig {
                 warnings.push(format!("plugin {driver:?}: {text}"));
             }
         }
-        config.allow_privileged = read.is_true("allow_privileged");
-        if read.has("allow_caps") {
-            let named = capability::read(&read.texts("allow_caps"));
-            config.allow_caps = named.map_err(|reason| read.error("allow_caps", &reason))?;
+        config.allow_privileged = reader.is_true("allow_privileged");
+        if reader.has("allow_caps") {
+            let capabilities = capability::parse(&reader.strings("allow_caps"));
+            config.allow_caps = capabilities.map_err(|reason| reader.error("allow_caps", &reason))?;
         }
-        config.image_pull_timeout = read.time("image_pull_timeout").unwrap_or(config.image_pull_timeout);
-        config.pull_activity_timeout = read.time("pull_activity_timeout").unwrap_or(config.pull_activity_timeout);
-        config.disable_log_collection |= read.is_true("disable_log_collection");
-        config.pids_limit = positive(&read, "pids_limit")?.unwrap_or(0);
-        config.oom_score_adj = read.number("oom_score_adj").unwrap_or(0);
-        config.extra_labels = read.texts("extra_labels");
-        config.insecure_registries = read.texts("insecure_registries");
-        if read.has("registry_mirrors") {
+        config.image_pull_timeout = reader.duration("image_pull_timeout").unwrap_or(config.image_pull_timeout);
+        config.pull_activity_timeout = reader.duration("pull_activity_timeout").unwrap_or(config.pull_activity_timeout);
+        config.disable_log_collection |= reader.is_true("disable_log_collection");
+        config.pids_limit = positive_number(&reader, "pids_limit")?.unwrap_or(0);
+        config.oom_score_adj = reader.number("oom_score_adj").unwrap_or(0);
+        config.extra_labels = reader.strings("extra_labels");
+        config.insecure_registries = reader.strings("insecure_registries");
+        if reader.has("registry_mirrors") {
             let invalid_reason = "must contain URLs like \"https://mirror.example\" for Docker Hub, or \
                  \"ghcr.io=https://mirror.example\"";
-            let all: Option<Vec<_>> = read.texts("registry_mirrors").iter().map(|text| mirror(text)).collect();
-            config.registry_mirrors = Some(all.ok_or_else(|| read.error("registry_mirrors", invalid_reason))?);
+            let mirrors: Option<Vec<_>> =
+                reader.strings("registry_mirrors").iter().map(|text| parse_mirror(text)).collect();
+            config.registry_mirrors = Some(mirrors.ok_or_else(|| reader.error("registry_mirrors", invalid_reason))?);
         }
-        if read.has("certs_dirs") {
-            config.certs_dirs = read.texts("certs_dirs").into_iter().map(PathBuf::from).collect();
+        if reader.has("certs_dirs") {
+            config.certs_dirs = reader.strings("certs_dirs").into_iter().map(PathBuf::from).collect();
         }
-        config.dns_servers = read.texts("dns_servers");
-        if let Some(other) = config.dns_servers.iter().find(|server| server.parse::<std::net::IpAddr>().is_err()) {
-            return Err(read.error("dns_servers", &format!("contains {other:?}, which is not an IP address")));
+        config.dns_servers = reader.strings("dns_servers");
+        if let Some(invalid) = config.dns_servers.iter().find(|server| server.parse::<std::net::IpAddr>().is_err()) {
+            return Err(reader.error("dns_servers", &format!("contains {invalid:?}, which is not an IP address")));
         }
-        for modes in read.blocks("allowed_modes", &MODES)? {
+        for modes in reader.blocks("allowed_modes", &MODES)? {
             for kind in ["pid", "ipc", "userns", "uts"].into_iter().filter(|kind| modes.has(kind)) {
-                config.allowed_modes.insert(kind.to_owned(), modes.texts(kind));
+                config.allowed_modes.insert(kind.to_owned(), modes.strings(kind));
             }
         }
         warnings.extend(
             config
-                .warnings(&read)?
+                .warnings(&reader)?
                 .into_iter()
                 .map(|(key, reason)| format!("plugin {driver:?}: config key {key:?} {reason}")),
         );
@@ -257,16 +266,16 @@ impl DockerConfig {
     }
 
     /// Lists the accepted keys whose values have no effect or cannot work, each with the reason.
-    fn warnings(&self, read: &Reader<'_>) -> Result<Vec<(&'static str, String)>, ConfigError> {
+    fn warnings(&self, reader: &ConfigReader<'_>) -> Result<Vec<(&'static str, String)>, ConfigError> {
         let mut warnings = Vec::new();
-        if read.texts("allow_runtimes").iter().any(|name| name == "nvidia") {
+        if reader.strings("allow_runtimes").iter().any(|name| name == "nvidia") {
             warnings.push(("allow_runtimes", "has no effect: tasks with runtime = \"nvidia\" are rejected".to_owned()));
         }
-        for gc in read.blocks("gc", &GC)? {
+        for gc in reader.blocks("gc", &GC)? {
             if gc
                 .blocks("dangling_containers", &DANGLING)?
                 .iter()
-                .any(|it| it.has("period") || it.has("creation_grace"))
+                .any(|block| block.has("period") || block.has("creation_grace"))
             {
                 warnings.push((
                     "gc.dangling_containers",
@@ -304,21 +313,22 @@ impl DockerConfig {
 
     /// Returns the mirrors and TLS settings for a registry.
     pub(super) fn registry_access(&self, registry: &str) -> RegistryAccess {
-        let all = self
+        let all_mirrors = self
             .registry_mirrors
             .clone()
-            .unwrap_or_else(|| docker_mirrors(&read_docker_file(Path::new(DOCKER_SETTINGS))));
-        let mirrors = all.into_iter().filter(|(mirrored, _)| mirrored == registry).map(|(_, url)| url).collect();
+            .unwrap_or_else(|| docker_mirrors(&read_docker_file(Path::new(DOCKER_DAEMON_CONFIG))));
+        let mirrors =
+            all_mirrors.into_iter().filter(|(mirrored, _)| mirrored == registry).map(|(_, url)| url).collect();
         RegistryAccess { insecure: self.insecure_registries.clone(), certs_dirs: self.certs_dirs.clone(), mirrors }
     }
 }
 
 /// Reads `URL` or `REGISTRY=URL`.
-fn mirror(text: &str) -> Option<(String, String)> {
+fn parse_mirror(text: &str) -> Option<(String, String)> {
     let (registry, url) = text.split_once('=').unwrap_or(("docker.io", text));
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
-    let is_plain = !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['@', '?', '#', ' ']);
-    is_plain.then(|| (registry.to_ascii_lowercase(), url.trim_end_matches('/').to_owned()))
+    let is_valid = !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['@', '?', '#', ' ']);
+    is_valid.then(|| (registry.to_ascii_lowercase(), url.trim_end_matches('/').to_owned()))
 }
 
 /// Reads a file that Docker left on this host. A missing file is empty; an unreadable one is also logged.
@@ -333,14 +343,19 @@ pub(super) fn read_docker_file(path: &Path) -> String {
 
 fn docker_mirrors(settings: &str) -> Vec<(String, String)> {
     let settings: Value = serde_json::from_str(settings).unwrap_or_default();
-    settings["registry-mirrors"].as_array().into_iter().flatten().filter_map(|url| mirror(url.as_str()?)).collect()
+    settings["registry-mirrors"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|url| parse_mirror(url.as_str()?))
+        .collect()
 }
 
-fn positive(read: &Reader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
-    let Some(number) = read.number(key) else { return Ok(None) };
+fn positive_number(reader: &ConfigReader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
+    let Some(number) = reader.number(key) else { return Ok(None) };
     match u64::try_from(number) {
         Ok(number) => Ok(Some(number).filter(|number| *number > 0)),
-        Err(_) => Err(read.error(key, &format!("must not be negative, but is {number}"))),
+        Err(_) => Err(reader.error(key, &format!("must not be negative, but is {number}"))),
     }
 }
 
@@ -360,7 +375,7 @@ mod tests {
         assert_eq!(config.auth_file, Some("/etc/docker/config.json".into()));
         assert_eq!((config.image_delay, config.image_disk_limit), (Duration::from_secs(600), Some(100 << 20)));
         assert_eq!((config.allow_caps, config.pids_limit), (BTreeSet::from(["CAP_KILL", "CAP_NET_RAW"]), 100));
-        assert!(config.volumes && config.allow_privileged && warnings.len() == 1, "{warnings:?}");
+        assert!(config.volumes_enabled && config.allow_privileged && warnings.len() == 1, "{warnings:?}");
         assert_eq!(DockerConfig::read("docker", &Value::Null).unwrap().0, DockerConfig::default());
     }
 
@@ -372,9 +387,9 @@ mod tests {
         assert_eq!(config.registry_access("docker.io").mirrors, ["https://hub.example"]);
         assert_eq!(config.registry_access("ghcr.io").mirrors, ["http://cache.example:5000"]);
         assert!(config.registry_access("quay.io").mirrors.is_empty());
-        assert!(matches!(&warnings[..], [only] if only.contains("selinuxlabel")), "{warnings:?}");
-        let dockers = docker_mirrors(r#"{"registry-mirrors": ["https://hub.example"]}"#);
-        assert_eq!(dockers, [("docker.io".to_owned(), "https://hub.example".to_owned())]);
+        assert!(matches!(&warnings[..], [warning] if warning.contains("selinuxlabel")), "{warnings:?}");
+        let daemon_mirrors = docker_mirrors(r#"{"registry-mirrors": ["https://hub.example"]}"#);
+        assert_eq!(daemon_mirrors, [("docker.io".to_owned(), "https://hub.example".to_owned())]);
     }
 
     #[test]
@@ -398,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn values_without_effect_draw_a_warning_that_names_the_key() {
+    fn values_without_effect_cause_a_warning_that_names_the_key() {
         for (settings, key) in [
             (json!({"allow_runtimes": ["runc", "nvidia"]}), "allow_runtimes"),
             (json!({"gc": {"dangling_containers": {"period": "5m"}}}), "gc.dangling_containers"),
@@ -408,7 +423,7 @@ mod tests {
             (json!({"image_pull_timeout": "0s"}), "image_pull_timeout"),
         ] {
             let (_, warnings) = DockerConfig::read("docker", &settings).unwrap();
-            assert!(matches!(&warnings[..], [only] if only.contains(&format!("{key:?}"))), "{warnings:?}");
+            assert!(matches!(&warnings[..], [warning] if warning.contains(&format!("{key:?}"))), "{warnings:?}");
         }
     }
 }

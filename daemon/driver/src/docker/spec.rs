@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use nomadd_oci::{ImageConfig, Store};
 use nomadd_supervisor::container::{
-    Access, ContainerSpec, ContainerUser, DEFAULT_APPARMOR_PROFILE, Device, Init, Mount, Network, NewPrivileges,
-    Privileged, Propagation, Recursion, Seccomp, Share, Source, Streams, is_apparmor_profile_loaded, task_mounts,
+    Access, ContainerSpec, ContainerUser, DEFAULT_APPARMOR_PROFILE, Device, Init, Mount, NamespaceMode, Network,
+    NewPrivileges, PrivilegeMode, Propagation, Recursion, Seccomp, Source, Streams, is_apparmor_profile_loaded,
+    task_mounts,
 };
 use nomadd_supervisor::{Limits, ProcessSpec, Rlimit, signals};
 use nomadd_taskconfig::docker::mounts::{MountConfig, MountSource, read as read_mounts};
@@ -16,36 +17,36 @@ use nomadd_taskconfig::docker::{keys, podman};
 use nomadd_taskconfig::isolation::is_normal_absolute;
 use nomadd_taskconfig::resources;
 
-use super::files::{self, Names};
+use super::files::{self, NameResolution};
 use super::lifecycle::{self, ImageLifecycle};
 use super::mounts::{self, MountSources};
 use super::settings::DockerConfig;
 use super::{capability, devices, remote, seccomp, user, volume};
-use crate::isolation::{self, outermost_first, volume_mounts};
+use crate::isolation::{self, sort_outermost_first, volume_mounts};
 use crate::registry::PrepareError;
-use crate::schema::Reader;
+use crate::schema::ConfigReader;
 use crate::task::{SignalSource, TaskContext};
 
 /// The default `PATH`, if neither the image nor the task sets one.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The capability to listen on ports below 1024.
 const NET_BIND_SERVICE: &str = "CAP_NET_BIND_SERVICE";
 /// VPN images create this device with mknod, but such a node cannot be opened here, so the host's is passed in.
-const TUN: &str = "/dev/net/tun";
+const TUN_DEVICE: &str = "/dev/net/tun";
 
 /// The inputs of a container's process specification.
 pub struct SpecInputs<'a> {
     pub settings: &'a DockerConfig,
     pub store: &'a Store,
     pub helper: &'a Path,
-    pub config: &'a Reader<'a>,
+    pub config: &'a ConfigReader<'a>,
     pub image: &'a ImageConfig,
     pub root: &'a Path,
 }
 
 impl SpecInputs<'_> {
     /// Builds the process specification, and stores the image's lifecycle settings next to the root file system.
-    pub fn process(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
+    pub fn build(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let TaskContext {
             id,
             labels,
@@ -65,35 +66,35 @@ impl SpecInputs<'_> {
             kill_timeout,
         } = task;
         let config = self.config;
-        let wanted = user
+        let requested = user
             .filter(|user| !user.is_empty())
             .or(podman::keep_id_user(config)?)
             .unwrap_or_else(|| self.image.user.clone());
-        let resolved_user = user::find(self.root, &wanted, &config.texts("group_add"))
-            .map_err(|reason| PrepareError::User { user: wanted.clone(), reason })?;
+        let resolved_user = user::lookup(self.root, &requested, &config.strings("group_add"))
+            .map_err(|reason| PrepareError::User { user: requested.clone(), reason })?;
 
         let mut container = ContainerSpec::new(self.root);
-        self.namespaces(&mut container, network.namespace.clone())?;
+        self.apply_namespaces(&mut container, network.namespace.clone())?;
         let host_network = container.namespaces.network == Network::Host;
         self.check_ports(&env, host_network)?;
         let hostname = self.hostname(network.hostname, host_network, &labels.job)?;
-        if container.namespaces.uts == Share::Own {
+        if container.namespaces.uts == NamespaceMode::Private {
             container.hostname = Some(hostname.clone());
         }
-        self.privileges(&mut container, &task_directory)?;
+        self.apply_privileges(&mut container, &task_directory)?;
         container.streams = match (config.is_true("tty"), config.is_true("interactive")) {
             (true, _) => Streams::Terminal,
-            (false, true) => Streams::Open,
+            (false, true) => Streams::StdinOpen,
             (false, false) => Streams::Logged,
         };
         container.sysctl = self.sysctl(&container)?;
         container.devices = self.devices(&container)?;
         container.apparmor = self.apparmor()?;
-        if let Some(size) = options::positive(config, "shm_size")? {
+        if let Some(size) = options::positive_size(config, "shm_size")? {
             container.shm_size = size;
         }
         container.root_access = if config.is_true("readonly_rootfs") { Access::ReadOnly } else { Access::ReadWrite };
-        container.init = if config.is_true("init") { Init::Small } else { Init::Task };
+        container.init = if config.is_true("init") { Init::Minimal } else { Init::Task };
         container.user = ContainerUser {
             uid: resolved_user.uid,
             gid: resolved_user.gid,
@@ -101,23 +102,23 @@ impl SpecInputs<'_> {
             is_dynamic: false,
         };
 
-        let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
-        let mut all_mounts = task_mounts(allocation, &task_directory, &alloc_directory);
+        let allocation_dir = alloc_directory.parent().unwrap_or(&alloc_directory);
+        let mut all_mounts = task_mounts(allocation_dir, &task_directory, &alloc_directory);
         let container_directory = self.root.parent().unwrap_or(self.root);
-        let names =
-            Names::read(config, files::gateway(&network.files, host_network))?.or_servers(&self.settings.dns_servers);
+        let names = NameResolution::read(config, files::host_gateway(&network.files, host_network))?
+            .with_default_servers(&self.settings.dns_servers);
         let address = (!host_network).then_some(network.address.as_str());
         let files = names.write(container_directory, &network.files, &hostname, address);
         let files = files.map_err(|error| self.host_error("write /etc/hosts for", &error))?;
         let sources = MountSources {
-            allocation,
+            allocation_dir,
             task_directory: &task_directory,
             alloc_directory: &alloc_directory,
-            volumes: self.settings.volumes,
+            volumes_enabled: self.settings.volumes_enabled,
         };
         let mut requested_mounts = Vec::new();
-        for (number, (key, wanted)) in read_mounts(config)?.into_iter().enumerate() {
-            requested_mounts.push(self.mount(key, &wanted, &sources, (&id.cgroup_name(), number))?);
+        for (number, (key, requested)) in read_mounts(config)?.into_iter().enumerate() {
+            requested_mounts.push(self.resolve_mount(key, &requested, &sources, (&id.cgroup_name(), number))?);
         }
         requested_mounts.extend(volume_mounts(volumes)?);
         // As in Docker, the generated files are mounted over those of a mounted /etc, unless that is read-only and may
@@ -126,18 +127,18 @@ impl SpecInputs<'_> {
             all_mounts.extend(files);
         }
         all_mounts.extend(requested_mounts);
-        self.image_volumes(&container, &mut all_mounts, container_directory)?;
-        outermost_first(&mut all_mounts);
+        self.add_image_volumes(&container, &mut all_mounts, container_directory)?;
+        sort_outermost_first(&mut all_mounts);
         container.mounts.extend(all_mounts);
 
-        let default_env = self.variables(resolved_user.home.as_deref(), &hostname);
-        lifecycle::fill(&mut env, &default_env);
-        let argv = self.command()?;
+        let default_env = self.default_env(resolved_user.home.as_deref(), &hostname);
+        lifecycle::add_env_defaults(&mut env, &default_env);
+        let argv = self.argv()?;
         let working_directory = self.working_directory();
-        let program = program(&argv, &working_directory);
-        self.limits(&mut limits)?;
-        self.cpu_limit(&mut limits)?;
-        self.log(&mut log)?;
+        let program = program_path(&argv, &working_directory);
+        self.apply_limits(&mut limits)?;
+        self.apply_cpu_limit(&mut limits)?;
+        self.apply_logging(&mut log)?;
         self.write_labels(container_directory, &labels)?;
         let lifecycle = self.lifecycle(signal_source, default_env)?;
         lifecycle.write(container_directory).map_err(|error| self.host_error("save the health check of", &error))?;
@@ -149,7 +150,7 @@ impl SpecInputs<'_> {
             env,
             user: None,
             working_directory,
-            rlimits: self.ulimit()?,
+            rlimits: self.rlimits()?,
             oom_score_adj: self.oom_score_adj()?,
             container: Some(Box::new(container)),
             mounts: Vec::new(),
@@ -169,10 +170,10 @@ impl SpecInputs<'_> {
         let (config, image) = (self.config, self.image);
         let image_signal =
             Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_source == SignalSource::Driver);
-        let number = |name: &str| {
+        let parse_signal = |name: &str| {
             signals::number(name).ok_or_else(|| PrepareError::Image {
-                what: "use",
-                image: config.text("image"),
+                operation: "use",
+                image: config.string("image"),
                 reason: format!("its STOPSIGNAL {name:?} is not a valid signal; set the task's kill_signal"),
                 recoverable: false,
             })
@@ -182,32 +183,32 @@ impl SpecInputs<'_> {
             disabled |= block.is_true("disable");
         }
         Ok(ImageLifecycle {
-            image: config.text("image"),
-            stop_signal: image_signal.map(number).transpose()?,
+            image: config.string("image"),
+            stop_signal: image_signal.map(parse_signal).transpose()?,
             healthcheck: image.healthcheck.clone().filter(|_| !disabled),
             env,
         })
     }
 
     /// Applies `cpu_hard_limit`, which caps the task at its `cpu`.
-    fn cpu_limit(&self, limits: &mut Limits) -> Result<(), PrepareError> {
+    fn apply_cpu_limit(&self, limits: &mut Limits) -> Result<(), PrepareError> {
         let config = self.config;
         let period = options::cpu_period(config)?;
         if config.is_true("cpu_hard_limit") {
             let reason = "needs cpu in the task's resources, and a host with a known CPU frequency";
-            let quota = limits.quota_of_share().ok_or_else(|| config.error("cpu_hard_limit", reason))?;
+            let quota = limits.quota_from_shares().ok_or_else(|| config.error("cpu_hard_limit", reason))?;
             (limits.cpu_quota, limits.cpu_period) = (Some(quota), period);
         }
         Ok(())
     }
 
     /// Builds the argument list as Docker does: a task's `entrypoint` also discards the image's `CMD`.
-    fn command(&self) -> Result<Vec<OsString>, PrepareError> {
+    fn argv(&self) -> Result<Vec<OsString>, PrepareError> {
         let (config, image) = (self.config, self.image);
-        let (command, args) = (config.text("command"), config.texts("args"));
+        let (command, args) = (config.string("command"), config.strings("args"));
         let mut task_argv: Vec<String> = if command.is_empty() { Vec::new() } else { vec![command] };
         task_argv.extend(args);
-        let entrypoint = config.texts("entrypoint");
+        let entrypoint = config.strings("entrypoint");
         let argv = match (&entrypoint[..], task_argv.is_empty()) {
             ([], true) => [image.entrypoint.clone(), image.cmd.clone()].concat(),
             ([], false) => [image.entrypoint.clone(), task_argv].concat(),
@@ -223,24 +224,29 @@ impl SpecInputs<'_> {
 
     fn working_directory(&self) -> PathBuf {
         let candidates =
-            [self.config.text("work_dir"), self.config.text("working_dir"), self.image.working_dir.clone()];
-        let wanted = candidates.into_iter().find(|path| !path.is_empty()).unwrap_or_default();
-        Path::new("/").join(wanted)
+            [self.config.string("work_dir"), self.config.string("working_dir"), self.image.working_dir.clone()];
+        let path_in_image = candidates.into_iter().find(|path| !path.is_empty()).unwrap_or_default();
+        Path::new("/").join(path_in_image)
     }
 
     /// Returns the defaults that the task's variables override: the image's, then `PATH`, `HOME` and `HOSTNAME`.
-    fn variables(&self, home: Option<&str>, hostname: &str) -> Vec<String> {
-        let defaults = [("PATH", PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
+    fn default_env(&self, home: Option<&str>, hostname: &str) -> Vec<String> {
+        let defaults = [("PATH", DEFAULT_PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
         let defaults = defaults.map(|(name, value)| format!("{name}={value}"));
-        lifecycle::distinct(self.image.env.iter().cloned().chain(defaults))
+        lifecycle::dedup_env(self.image.env.iter().cloned().chain(defaults))
     }
 
-    fn namespaces(&self, container: &mut ContainerSpec, prepared: Option<PathBuf>) -> Result<(), PrepareError> {
+    fn apply_namespaces(
+        &self,
+        container: &mut ContainerSpec,
+        group_netns: Option<PathBuf>,
+    ) -> Result<(), PrepareError> {
         let config = self.config;
-        let share = |key: &'static str, plugin: &str| {
-            let share = isolation::share(options::share(config, key)?);
-            let allowed = self.settings.allowed_modes.get(plugin);
-            if share == Share::Host && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host")) {
+        let share = |key: &'static str, allowed_modes_key: &str| {
+            let share = isolation::to_share(options::namespace_mode(config, key)?);
+            let allowed = self.settings.allowed_modes.get(allowed_modes_key);
+            if share == NamespaceMode::Host && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host"))
+            {
                 return Err(config.error(key, "is \"host\", which the agent's allowed_modes does not allow"));
             }
             Ok(share)
@@ -251,12 +257,12 @@ impl SpecInputs<'_> {
         // Containers always share the host's user namespace, so only the check against `allowed_modes` matters.
         share("userns_mode", "userns")?;
         container.namespaces.cgroup = share("cgroupns", "cgroup")?;
-        container.namespaces.network = match (options::network_mode(config)?, prepared) {
+        container.namespaces.network = match (options::network_mode(config)?, group_netns) {
             (NetworkMode::Default | NetworkMode::Host, None) => Network::Host,
             (NetworkMode::None, None) => Network::None,
             (NetworkMode::Default, Some(path)) => Network::Path(path),
             (_, Some(_)) => {
-                let mode = config.text("network_mode");
+                let mode = config.string("network_mode");
                 let reason = format!("is {mode:?}, but the group has its own network: remove one of them");
                 return Err(config.error("network_mode", &reason).into());
             }
@@ -269,10 +275,10 @@ impl SpecInputs<'_> {
     fn check_ports(&self, env: &BTreeMap<String, String>, host_network: bool) -> Result<(), PrepareError> {
         let config = self.config;
         let port = |kind: &str, label: &str| {
-            let name = format!("{kind}_{}", label.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"));
+            let name = format!("{kind}_{}", label.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
             env.get(&name).or_else(|| env.get(&format!("{kind}_{label}"))).cloned()
         };
-        for label in config.texts("ports") {
+        for label in config.strings("ports") {
             if port("NOMAD_HOST_PORT", &label).is_none() {
                 let reason = format!("names {label:?}, but the group's network has no such port");
                 return Err(config.error("ports", &reason).into());
@@ -308,33 +314,35 @@ impl SpecInputs<'_> {
         host_network: bool,
         job: &str,
     ) -> Result<String, PrepareError> {
-        let wanted = options::hostname(self.config)?;
-        let of_host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let sanitize = |letter| if options::is_hostname_char(letter) { letter } else { '-' };
+        let configured = options::hostname(self.config)?;
+        let host_hostname = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let sanitize = |c| if options::is_hostname_char(c) { c } else { '-' };
         let from_job_name = || job.chars().map(sanitize).take(63).collect::<String>();
-        Ok(match (wanted.is_empty(), network_hostname) {
-            (false, _) => wanted,
+        Ok(match (configured.is_empty(), network_hostname) {
+            (false, _) => configured,
             (true, Some(network_hostname)) => network_hostname,
-            (true, None) if host_network => of_host(),
+            (true, None) if host_network => host_hostname(),
             (true, None) => from_job_name(),
         })
     }
 
     /// Sets the capabilities, the seccomp filter, `no_new_privs` and privileged mode.
-    fn privileges(&self, container: &mut ContainerSpec, task_directory: &Path) -> Result<(), PrepareError> {
+    fn apply_privileges(&self, container: &mut ContainerSpec, task_directory: &Path) -> Result<(), PrepareError> {
         let config = self.config;
-        let options: Vec<_> = config.texts("security_opt").iter().map(|option| option.replacen(':', "=", 1)).collect();
-        let has = |word: &str| options.iter().any(|option| option == word);
-        let allow = has("no-new-privileges=false");
+        let options: Vec<_> =
+            config.strings("security_opt").iter().map(|option| option.replacen(':', "=", 1)).collect();
+        let has_option = |expected: &str| options.iter().any(|option| option == expected);
+        let allow = has_option("no-new-privileges=false");
         container.new_privileges = if allow { NewPrivileges::Allow } else { NewPrivileges::Deny };
-        let chosen = capability::choose(&self.settings.allow_caps, &config.texts("cap_add"), &config.texts("cap_drop"));
-        container.capabilities = chosen.map_err(|reason| config.error("cap_add", &reason))?;
+        let granted =
+            capability::resolve(&self.settings.allow_caps, &config.strings("cap_add"), &config.strings("cap_drop"));
+        container.capabilities = granted.map_err(|reason| config.error("cap_add", &reason))?;
         // In Docker's default network any user can bind any port, and images rely on that: haproxy serves port 80
         // without root.
         let replaces_docker_bridge =
             container.namespaces.network == Network::Host && options::network_mode(config)? == NetworkMode::Default;
         if replaces_docker_bridge && container.capabilities.contains(NET_BIND_SERVICE) {
-            container.ambient.insert(NET_BIND_SERVICE.to_owned());
+            container.ambient_capabilities.insert(NET_BIND_SERVICE.to_owned());
         }
         let mut filter = Seccomp::Default;
         if config.is_true("privileged") {
@@ -343,8 +351,8 @@ impl SpecInputs<'_> {
                      block";
                 return Err(config.error("privileged", reason).into());
             }
-            container.privileged = Privileged::Yes;
-            container.capabilities = capability::every();
+            container.privileged = PrivilegeMode::Privileged;
+            container.capabilities = capability::all_names();
             filter = Seccomp::Off;
             container.new_privileges = NewPrivileges::Allow;
             container.masked_paths.clear();
@@ -360,8 +368,8 @@ impl SpecInputs<'_> {
             Some(path) => {
                 let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
                 let target = seccomp::ProfileTarget { capabilities: &container.capabilities, kernel: &kernel };
-                let read = seccomp::load(path, task_directory, target);
-                read.map_err(|reason| config.error("security_opt", &reason))?
+                let loaded = seccomp::load(path, task_directory, target);
+                loaded.map_err(|reason| config.error("security_opt", &reason))?
             }
         };
         Ok(())
@@ -371,14 +379,14 @@ impl SpecInputs<'_> {
     fn sysctl(&self, container: &ContainerSpec) -> Result<BTreeMap<String, String>, PrepareError> {
         let is_private = |namespace| match namespace {
             SysctlNamespace::Network => container.namespaces.network != Network::Host,
-            SysctlNamespace::Ipc => container.namespaces.ipc == Share::Own,
+            SysctlNamespace::Ipc => container.namespaces.ipc == NamespaceMode::Private,
         };
-        let wanted =
+        let checked =
             options::sysctl(self.config)?.into_iter().map(|(name, (value, namespace))| match is_private(namespace) {
                 true => Ok((name, value)),
                 false => Err(options::host_sysctl_error(self.config, &name).into()),
             });
-        wanted.collect()
+        checked.collect()
     }
 
     /// Returns the task's AppArmor profile, or else the packaged one if the host has loaded it.
@@ -405,9 +413,9 @@ impl SpecInputs<'_> {
         let mut devices: Vec<_> = options::devices(self.config)?.into_iter().map(device).collect();
         let manages_own_network =
             container.capabilities.contains("CAP_NET_ADMIN") && container.namespaces.network != Network::Host;
-        let has_tun = devices.iter().any(|device| Path::new(TUN).starts_with(&device.target));
-        if manages_own_network && !has_tun && Path::new(TUN).exists() {
-            devices.push(Device { host: TUN.into(), target: TUN.into() });
+        let has_tun = devices.iter().any(|device| Path::new(TUN_DEVICE).starts_with(&device.target));
+        if manages_own_network && !has_tun && Path::new(TUN_DEVICE).exists() {
+            devices.push(Device { host: TUN_DEVICE.into(), target: TUN_DEVICE.into() });
         }
         for device in &mut devices {
             // Resolve links now, so that the launcher opens the device that was checked. Tasks can change links in the
@@ -417,63 +425,66 @@ impl SpecInputs<'_> {
                 self.config.error("devices", &reason)
             })?;
         }
-        if let Some(exposing) = devices.iter().find(|device| devices::exposes_host(&device.host))
+        if let Some(sensitive) = devices.iter().find(|device| devices::exposes_host(&device.host))
             && !self.settings.allow_privileged
         {
             let reason = format!(
                 "names {:?}, which exposes the host's files, memory or terminals; to allow that, set \
                  allow_privileged = true in the agent's plugin \"docker\" block",
-                exposing.host
+                sensitive.host
             );
             return Err(self.config.error("devices", &reason).into());
         }
         if self.config.is_true("privileged") {
-            let others = devices::all().into_iter();
-            let others: Vec<_> =
-                others.filter(|all| !devices.iter().any(|configured| configured.target == all.target)).collect();
-            devices.extend(others);
+            let host_devices = devices::host_devices().into_iter();
+            let host_devices: Vec<_> = host_devices
+                .filter(|candidate| !devices.iter().any(|configured| configured.target == candidate.target))
+                .collect();
+            devices.extend(host_devices);
         }
         Ok(devices)
     }
 
     /// Resolves the `number`th mount of the container `id`, creating its volume if necessary.
-    fn mount(
+    fn resolve_mount(
         &self,
         key: &str,
-        wanted: &MountConfig,
+        mount_config: &MountConfig,
         sources: &MountSources<'_>,
         (id, number): (&str, usize),
     ) -> Result<Mount, PrepareError> {
         let reject = |reason: String| self.config.error(key, &reason);
-        let from = |copy: bool| copy.then_some(wanted.target.as_path());
+        let copy_from = |copy: bool| copy.then_some(mount_config.container_path.as_path());
         let bind = |path: std::io::Result<PathBuf>| match path {
-            Ok(path) => Ok(Source::Bind { path, recursion: Recursion::Below }),
+            Ok(path) => Ok(Source::Bind { path, recursion: Recursion::Recursive }),
             Err(error) => Err(self.host_error("create a volume for", &error)),
         };
-        let source = match &wanted.source {
-            MountSource::Tmpfs(options) => mounts::tmpfs(*options),
-            MountSource::Path(path) => sources.find(path).map_err(reject)?,
+        let source = match &mount_config.source {
+            MountSource::Tmpfs(options) => mounts::tmpfs_source(*options),
+            MountSource::Path(path) => sources.resolve(path).map_err(reject)?,
             MountSource::Volume { name: Some(name), copy } => {
-                sources.allow(&format!("the volume {name:?}")).map_err(reject)?;
-                bind(volume::open(self.store, name, self.root, from(*copy), self.helper))?
+                sources.require_volumes_enabled(&format!("the volume {name:?}")).map_err(reject)?;
+                bind(volume::open_named(self.store, name, self.root, copy_from(*copy), self.helper))?
             }
             MountSource::Volume { name: None, copy } => {
                 let path = self.root.with_file_name(format!("mount.{number}"));
-                bind(volume::anonymous(&path, self.root, from(*copy), self.helper).map(|()| path))?
+                bind(volume::create_anonymous(&path, self.root, copy_from(*copy), self.helper).map(|()| path))?
             }
             MountSource::Filesystem { filesystem, copy } => {
-                sources.allow(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
-                let from = from(*copy && !wanted.readonly);
+                sources.require_volumes_enabled(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
+                let copy_from = copy_from(*copy && !mount_config.readonly);
                 let mounted = remote::mount(self.store, id, number, filesystem);
                 bind(
-                    mounted.and_then(|path| volume::fill_if_empty(&path, self.root, from, self.helper).map(|()| path)),
+                    mounted.and_then(|path| {
+                        volume::fill_if_empty(&path, self.root, copy_from, self.helper).map(|()| path)
+                    }),
                 )?
             }
         };
-        let mount = mounts::mount(wanted, source);
+        let mount = mounts::build_mount(mount_config, source);
         // A volume may be on a separate disk that is not mounted.
         if let Source::Bind { path, .. } = &mount.source
-            && let Some(missing) = nomadd_runtime::mounts::missing(path)
+            && let Some(missing) = nomadd_runtime::mounts::missing_mount_error(path)
         {
             return Err(PrepareError::NotMounted(missing));
         }
@@ -483,25 +494,25 @@ impl SpecInputs<'_> {
     /// Adds anonymous volumes for the image's `VOLUME`s where the root file system is not enough. They must stay
     /// writable under a read-only root, and Docker-in-Docker mounts overlays there, which the kernel rejects on top of
     /// another overlay.
-    fn image_volumes(
+    fn add_image_volumes(
         &self,
         container: &ContainerSpec,
         extra_mounts: &mut Vec<Mount>,
         container_directory: &Path,
     ) -> Result<(), PrepareError> {
-        if container.root_access == Access::ReadWrite && container.privileged == Privileged::No {
+        if container.root_access == Access::ReadWrite && container.privileged == PrivilegeMode::Unprivileged {
             return Ok(());
         }
         for (number, target) in self.image.volumes.iter().enumerate().take(64) {
             let target = Path::new("/").join(target);
-            let taken = container.mounts.iter().chain(extra_mounts.iter()).any(|mount| mount.target == target);
-            if taken || !is_normal_absolute(&target) {
+            let is_mounted = container.mounts.iter().chain(extra_mounts.iter()).any(|mount| mount.target == target);
+            if is_mounted || !is_normal_absolute(&target) {
                 continue;
             }
             let path = container_directory.join(format!("volume.{number}"));
-            let created = volume::anonymous(&path, self.root, Some(&target), self.helper);
+            let created = volume::create_anonymous(&path, self.root, Some(&target), self.helper);
             created.map_err(|error| self.host_error("create a VOLUME of", &error))?;
-            let source = Source::Bind { path, recursion: Recursion::Only };
+            let source = Source::Bind { path, recursion: Recursion::NonRecursive };
             let propagation = Propagation::Private;
             extra_mounts.push(Mount {
                 target,
@@ -514,7 +525,7 @@ impl SpecInputs<'_> {
         Ok(())
     }
 
-    fn ulimit(&self) -> Result<Vec<Rlimit>, PrepareError> {
+    fn rlimits(&self) -> Result<Vec<Rlimit>, PrepareError> {
         let limits = resources::ulimit(self.config)?;
         let may_raise_priority = self.settings.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
         if !may_raise_priority && limits.iter().any(resources::raises_priority) {
@@ -525,14 +536,14 @@ impl SpecInputs<'_> {
         Ok(crate::resources::rlimits(limits))
     }
 
-    fn limits(&self, limits: &mut Limits) -> Result<(), PrepareError> {
+    fn apply_limits(&self, limits: &mut Limits) -> Result<(), PrepareError> {
         let config = self.config;
-        if let Some(hard) = options::positive(config, "memory_hard_limit")? {
+        if let Some(hard) = options::positive_size(config, "memory_hard_limit")? {
             limits.memory_max_bytes = Some(hard << 20);
         }
-        if let Some(reserved) = options::positive(config, "memory_reservation")? {
+        if let Some(reserved) = options::positive_size(config, "memory_reservation")? {
             // This lowers the task's reservation and leaves the hard limit unchanged.
-            limits.memory_max_bytes = Some(limits.hard_memory().unwrap_or(0));
+            limits.memory_max_bytes = Some(limits.hard_memory_limit().unwrap_or(0));
             limits.memory_bytes = Some(limits.memory_bytes.map_or(reserved, |requested| requested.min(reserved)));
         }
         if let Some(cores) = options::cores(config)? {
@@ -544,32 +555,34 @@ impl SpecInputs<'_> {
         }
         let max = Some(self.settings.pids_limit).filter(|max| *max > 0);
         limits.pids = options::pids_limit(config)?.or(max);
-        if let (Some(max), Some(wanted)) = (max, limits.pids.filter(|wanted| Some(*wanted) > max)) {
-            let reason = format!("is {wanted}, but the agent's pids_limit is {max}");
+        if let (Some(max), Some(requested_pids)) =
+            (max, limits.pids.filter(|requested_pids| Some(*requested_pids) > max))
+        {
+            let reason = format!("is {requested_pids}, but the agent's pids_limit is {max}");
             return Err(config.error("pids_limit", &reason).into());
         }
         Ok(())
     }
 
-    fn log(&self, log: &mut nomadd_supervisor::LogSpec) -> Result<(), PrepareError> {
+    fn apply_logging(&self, log: &mut nomadd_supervisor::LogSpec) -> Result<(), PrepareError> {
         log.disabled |= self.settings.disable_log_collection;
         for logging in self.config.blocks("logging", &keys::LOGGING)? {
-            log.disabled |= logging.text("type") == "none" || logging.text("driver") == "none";
+            log.disabled |= logging.string("type") == "none" || logging.string("driver") == "none";
         }
         Ok(())
     }
 
     fn oom_score_adj(&self) -> Result<i32, PrepareError> {
-        let wanted = options::oom_score_adj(self.config)?.unwrap_or(self.settings.oom_score_adj);
-        let fits = i32::try_from(wanted).ok().filter(|score| (0..=1000).contains(score));
-        let reason = || format!("must be between 0 and 1000, but the agent's plugin block sets {wanted}");
-        Ok(fits.ok_or_else(|| self.config.error("oom_score_adj", &reason()))?)
+        let requested = options::oom_score_adj(self.config)?.unwrap_or(self.settings.oom_score_adj);
+        let valid = i32::try_from(requested).ok().filter(|score| (0..=1000).contains(score));
+        let reason = || format!("must be between 0 and 1000, but the agent's plugin block sets {requested}");
+        Ok(valid.ok_or_else(|| self.config.error("oom_score_adj", &reason()))?)
     }
 
     /// Writes the labels next to the root file system for external tools. The agent never reads them.
     fn write_labels(&self, container_directory: &Path, labels: &nomadd_supervisor::Labels) -> Result<(), PrepareError> {
-        let mut all = self.image.labels.clone();
-        all.extend(self.config.map("labels"));
+        let mut merged = self.image.labels.clone();
+        merged.extend(self.config.map("labels"));
         let extra = [
             ("job_id", "com.hashicorp.nomad.job_id", &labels.job),
             ("job_name", "com.hashicorp.nomad.job_name", &labels.job),
@@ -578,19 +591,19 @@ impl SpecInputs<'_> {
             ("node_id", "com.hashicorp.nomad.node_id", &labels.node_id),
         ];
         for (name, label, value) in extra {
-            if self.settings.extra_labels.iter().any(|wanted| wanted == name || wanted == "*") {
-                all.insert(label.to_owned(), value.clone());
+            if self.settings.extra_labels.iter().any(|enabled| enabled == name || enabled == "*") {
+                merged.insert(label.to_owned(), value.clone());
             }
         }
-        let text = serde_json::to_vec(&all).unwrap_or_default();
-        let written = std::fs::write(container_directory.join("labels.json"), text);
-        written.map_err(|error| self.host_error("save the labels of", &error))
+        let text = serde_json::to_vec(&merged).unwrap_or_default();
+        let result = std::fs::write(container_directory.join("labels.json"), text);
+        result.map_err(|error| self.host_error("save the labels of", &error))
     }
 
-    fn host_error(&self, what: &'static str, error: &std::io::Error) -> PrepareError {
+    fn host_error(&self, operation: &'static str, error: &std::io::Error) -> PrepareError {
         PrepareError::Image {
-            what,
-            image: self.config.text("image"),
+            operation,
+            image: self.config.string("image"),
             reason: nomadd_text::error_chain(error),
             recoverable: true,
         }
@@ -599,7 +612,7 @@ impl SpecInputs<'_> {
 
 /// Returns the program to execute. A relative path is joined to the working directory; a bare name is looked up in the
 /// container later.
-fn program(argv: &[OsString], working_directory: &Path) -> PathBuf {
+fn program_path(argv: &[OsString], working_directory: &Path) -> PathBuf {
     let first = argv.first().map(PathBuf::from).unwrap_or_default();
     match first.components().count() > 1 && first.is_relative() {
         true => working_directory.join(first),

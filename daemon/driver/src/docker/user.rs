@@ -27,11 +27,11 @@ pub struct User {
 pub fn open_in(root: &Path, path: &str) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags | OFlags::DIRECTORY, Mode::empty())?;
-    super::reopen_regular_file(File::from(super::locate(&root, Path::new(path), flags, ResolveFlags::IN_ROOT)?))
+    super::reopen_regular_file(File::from(super::open_at(&root, Path::new(path), flags, ResolveFlags::IN_ROOT)?))
 }
 
 /// Resolves `USER` or `USER:GROUP`, by name or ID, and the supplementary `extra_groups`. An empty user is root.
-pub fn find(root: &Path, user_spec: &str, extra_groups: &[String]) -> Result<User, String> {
+pub fn lookup(root: &Path, user_spec: &str, extra_groups: &[String]) -> Result<User, String> {
     let read = |path: &str| {
         let mut bytes = Vec::new();
         match open_in(root, path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
@@ -52,12 +52,12 @@ fn resolve(passwd: &str, group: &str, user_spec: &str, extra_groups: &[String]) 
     let user = if user.is_empty() { "0" } else { user };
     let users = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 6);
     let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|fields| fields.len() >= 3);
-    let number = |text: &str| text.parse::<u32>().ok().filter(|id| *id != u32::MAX);
+    let parse_id = |text: &str| text.parse::<u32>().ok().filter(|id| *id != u32::MAX);
     let entry = users().find(|fields| fields[0] == user).or_else(|| users().find(|fields| fields[2] == user));
-    let mut found = match (&entry, number(user)) {
+    let mut resolved = match (&entry, parse_id(user)) {
         (Some(fields), _) => {
             let id = |text: &str| {
-                number(text).ok_or_else(|| format!("user {user:?} has the invalid ID {text:?} in the image"))
+                parse_id(text).ok_or_else(|| format!("user {user:?} has the invalid ID {text:?} in the image"))
             };
             let home = Some(fields[5].to_owned()).filter(|home| home.starts_with('/'));
             User { uid: id(fields[2])?, gid: id(fields[3])?, groups: Vec::new(), home }
@@ -68,28 +68,28 @@ fn resolve(passwd: &str, group: &str, user_spec: &str, extra_groups: &[String]) 
         }
     };
     let resolve_group = |name: &str| {
-        let entry = groups().find(|fields| fields[0] == name).and_then(|fields| number(fields[2]));
+        let entry = groups().find(|fields| fields[0] == name).and_then(|fields| parse_id(fields[2]));
         entry
-            .or_else(|| number(name))
+            .or_else(|| parse_id(name))
             .ok_or_else(|| format!("the image has no group {name:?} (etc/group); use one it has, or a number"))
     };
     match primary_group {
-        Some(name) => found.gid = resolve_group(name)?,
+        Some(name) => resolved.gid = resolve_group(name)?,
         None => {
             let name = entry.as_ref().map(|fields| fields[0].to_owned());
             let is_member = |fields: &Vec<&str>| {
                 let members = fields.get(3).copied().unwrap_or_default();
                 name.as_deref().is_some_and(|name| members.split(',').any(|member| member == name))
             };
-            found.groups = groups().filter(is_member).filter_map(|fields| number(fields[2])).take(256).collect();
+            resolved.groups = groups().filter(is_member).filter_map(|fields| parse_id(fields[2])).take(256).collect();
         }
     }
     for name in extra_groups {
-        found.groups.push(resolve_group(name)?);
+        resolved.groups.push(resolve_group(name)?);
     }
-    found.groups.sort_unstable();
-    found.groups.dedup();
-    Ok(found)
+    resolved.groups.sort_unstable();
+    resolved.groups.dedup();
+    Ok(resolved)
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_numbers_are_found_as_the_image_has_them() {
+    fn resolves_names_and_ids_from_the_image() {
         check("", &[], 0, 0, &[50]);
         check("web", &[], 33, 34, &[50]);
         check("33", &[], 33, 34, &[50]);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_users_and_groups_are_named() {
+    fn reports_unknown_users_and_groups() {
         for (user_spec, reason) in [
             ("nobody", "the image has no user \"nobody\""),
             ("web:nogroup", "the image has no group \"nogroup\""),

@@ -12,12 +12,18 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use serde_json::Value;
 use std::os::fd::AsRawFd as _;
 
-use super::settings::{DOCKER_SETTINGS, read_docker_file};
+use super::settings::{DOCKER_DAEMON_CONFIG, read_docker_file};
 
 /// Returns a named volume's directory, creating it if necessary. A new one is filled from the given path, if any, in
 /// the container's `root`.
-pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<PathBuf> {
-    let path = store.volume(name);
+pub fn open_named(
+    store: &Store,
+    name: &str,
+    root: &Path,
+    copy_from: Option<&Path>,
+    helper: &Path,
+) -> io::Result<PathBuf> {
+    let path = store.volume_dir(name);
     if path.is_dir() {
         return Ok(path);
     }
@@ -26,7 +32,9 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
     if path.is_dir() {
         return Ok(path);
     }
-    if let Some(docker_data) = docker_volume_data(&docker_volumes_directory(&json(Path::new(DOCKER_SETTINGS))), name) {
+    if let Some(docker_data) =
+        docker_volume_data(&docker_volumes_directory(&read_json(Path::new(DOCKER_DAEMON_CONFIG))), name)
+    {
         return Err(io::Error::other(format!(
             "the data of volume {name:?} is still in Docker's directory {} and belongs in {}: move or mount it \
              there while nothing uses it, or create an empty directory there to start without it",
@@ -35,17 +43,17 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
         )));
     }
     // Fill a temporary directory and rename it, so that the volume appears atomically.
-    let new = store.volume(&format!(".{name}.new"));
-    nomadd_oci::store::remove_tree(&new)?;
-    fs::DirBuilder::new().mode(0o755).create(&new)?;
-    if let Some(image_path) = copy.and_then(|target| target.strip_prefix("/").ok()) {
-        fill(&new, root, image_path, helper)?;
+    let staging = store.volume_dir(&format!(".{name}.new"));
+    nomadd_oci::store::remove_tree(&staging)?;
+    fs::DirBuilder::new().mode(0o755).create(&staging)?;
+    if let Some(image_path) = copy_from.and_then(|target| target.strip_prefix("/").ok()) {
+        copy_from_image(&staging, root, image_path, helper)?;
     }
-    if fs::read_dir(&new)?.next().is_some() {
+    if fs::read_dir(&staging)?.next().is_some() {
         // A volume is filled only once, so unsynced files would stay empty after a power failure.
-        rustix::fs::syncfs(fs::File::open(&new)?)?;
+        rustix::fs::syncfs(fs::File::open(&staging)?)?;
     }
-    fs::rename(&new, &path)?;
+    fs::rename(&staging, &path)?;
     Ok(path)
 }
 
@@ -55,7 +63,7 @@ fn docker_volumes_directory(settings: &Value) -> PathBuf {
 }
 
 /// Parses one of Docker's JSON files; a missing or invalid one is null.
-fn json(path: &Path) -> Value {
+fn read_json(path: &Path) -> Value {
     serde_json::from_str(&read_docker_file(path)).unwrap_or_default()
 }
 
@@ -64,38 +72,38 @@ fn json(path: &Path) -> Value {
 fn docker_volume_data(volumes: &Path, name: &str) -> Option<PathBuf> {
     let volume = volumes.join(name);
     // A volume backed by a device or share is empty while no container uses it. A tmpfs has no path and holds no data.
-    let options = json(&volume.join("opts.json"));
+    let options = read_json(&volume.join("opts.json"));
     if let Some(device) = options["MountDevice"].as_str().filter(|device| device.contains('/')) {
         return Some(device.into());
     }
     let files = volume.join("_data");
-    fs::read_dir(&files).is_ok_and(|mut found| found.next().is_some()).then_some(files)
+    fs::read_dir(&files).is_ok_and(|mut entries| entries.next().is_some()).then_some(files)
 }
 
 /// Creates an anonymous volume, filled from the image.
-pub fn anonymous(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
+pub fn create_anonymous(path: &Path, root: &Path, copy_from: Option<&Path>, helper: &Path) -> io::Result<()> {
     nomadd_oci::store::remove_tree(path)?;
     fs::DirBuilder::new().mode(0o755).create(path)?;
-    fill_if_empty(path, root, copy, helper)
+    fill_if_empty(path, root, copy_from, helper)
 }
 
 /// Copies the image's content at the given mount point into `path`, if that is empty and writable.
-pub fn fill_if_empty(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
-    let Some(target) = copy else { return Ok(()) };
+pub fn fill_if_empty(path: &Path, root: &Path, copy_from: Option<&Path>, helper: &Path) -> io::Result<()> {
+    let Some(target) = copy_from else { return Ok(()) };
     if rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err() || fs::read_dir(path)?.next().is_some() {
         return Ok(());
     }
-    fill(path, root, target.strip_prefix("/").unwrap_or(target), helper)
+    copy_from_image(path, root, target.strip_prefix("/").unwrap_or(target), helper)
 }
 
-fn fill(new: &Path, root: &Path, image_path: &Path, helper: &Path) -> io::Result<()> {
+fn copy_from_image(destination: &Path, root: &Path, image_path: &Path, helper: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
-    let Ok(from) = super::locate(&root, image_path, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
+    let Ok(from) = super::open_at(&root, image_path, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
     // Passing the resolved path is safe, because nothing else writes to the root file system before the container
     // starts.
     let from = fs::read_link(format!("/proc/self/fd/{}", from.as_raw_fd()))?;
-    let request = serde_json::to_string(&wire::Copy { layers: vec![from], to: new.to_owned() })?;
+    let request = serde_json::to_string(&wire::CopyRequest { layers: vec![from], to: destination.to_owned() })?;
     let output = nomadd_oci::locate::command(helper).arg("copy").arg(request).stdin(Stdio::null()).output()?;
     match output.status.success() {
         true => Ok(()),
@@ -111,15 +119,15 @@ mod tests {
     fn tasks_that_start_together_share_a_new_volume() {
         let directory = std::env::temp_dir().join(format!("nomadd-volume-{}", std::process::id()));
         let store = Store::open(&directory).unwrap();
-        let start = std::sync::Barrier::new(6);
+        let barrier = std::sync::Barrier::new(6);
         let open = || {
-            start.wait();
+            barrier.wait();
             // `/bin/true` stands in for the helper: it copies nothing but takes long enough for a race.
-            open(&store, "db", Path::new("/"), Some(Path::new("/etc")), Path::new("/bin/true")).unwrap()
+            open_named(&store, "db", Path::new("/"), Some(Path::new("/etc")), Path::new("/bin/true")).unwrap()
         };
         std::thread::scope(|scope| {
             let tasks: Vec<_> = (0..6).map(|_| scope.spawn(open)).collect();
-            assert!(tasks.into_iter().all(|task| task.join().unwrap() == store.volume("db")));
+            assert!(tasks.into_iter().all(|task| task.join().unwrap() == store.volume_dir("db")));
         });
         fs::remove_dir_all(directory).unwrap();
     }
@@ -142,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn dockers_volumes_are_where_its_settings_say() {
+    fn docker_volumes_directory_follows_data_root() {
         assert_eq!(docker_volumes_directory(&Value::Null), Path::new("/var/lib/docker/volumes"));
         assert_eq!(
             docker_volumes_directory(&serde_json::json!({"data-root": "/srv/docker"})),

@@ -15,17 +15,17 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::{AGENT, MONITOR};
+use super::{GUEST_AGENT_SOCKET, MONITOR_SOCKET};
 
 /// The longest wait for the guest agent, and then for the monitor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Machine {
+pub struct VmProcess {
     inner: Handle,
     directory: PathBuf,
 }
 
-impl Machine {
+impl VmProcess {
     pub fn new(inner: Handle, directory: PathBuf) -> Self {
         Self { inner, directory }
     }
@@ -33,14 +33,14 @@ impl Machine {
     /// Requests a guest shutdown and returns whether the request was delivered.
     async fn request_shutdown(&self, kill_timeout: Duration) -> bool {
         // An unresponsive guest agent must leave the guest time to react to the power button.
-        let limit = REQUEST_TIMEOUT.min(kill_timeout / 3);
-        matches!(timeout(limit, self.shut_down_by_agent()).await, Ok(Ok(())))
-            || matches!(timeout(limit, self.press_power_button()).await, Ok(Ok(())))
+        let request_timeout = REQUEST_TIMEOUT.min(kill_timeout / 3);
+        matches!(timeout(request_timeout, self.shut_down_via_guest_agent()).await, Ok(Ok(())))
+            || matches!(timeout(request_timeout, self.press_power_button()).await, Ok(Ok(())))
     }
 
     /// Asks the guest agent to shut down, if it responds to a ping.
-    async fn shut_down_by_agent(&self) -> io::Result<()> {
-        let mut agent = self.connect(AGENT).await?;
+    async fn shut_down_via_guest_agent(&self) -> io::Result<()> {
+        let mut agent = self.connect(GUEST_AGENT_SOCKET).await?;
         agent.write_all(b"{\"execute\":\"guest-ping\"}\n").await?;
         // The socket accepts writes even if no agent runs in the guest, so only a response proves that one does.
         agent.read_u8().await?;
@@ -49,7 +49,7 @@ impl Machine {
 
     /// Presses the power button.
     async fn press_power_button(&self) -> io::Result<()> {
-        let mut monitor = self.connect(MONITOR).await?;
+        let mut monitor = self.connect(MONITOR_SOCKET).await?;
         monitor.write_all(b"system_powerdown\n").await?;
         monitor.shutdown().await
     }
@@ -62,9 +62,9 @@ impl Machine {
 }
 
 #[async_trait]
-impl Process for Machine {
-    fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
-        self.inner.exit()
+impl Process for VmProcess {
+    fn watch_exit(&self) -> watch::Receiver<Option<ExitStatus>> {
+        self.inner.watch_exit()
     }
 
     async fn signal(&self, signal: i32) -> Result<(), SignalError> {

@@ -13,25 +13,25 @@ use crate::identity::{Identity, MAX_NAME_LENGTH};
 use crate::wire::{Announcement, BroadcastKind, MAX_TAGS_SIZE, Version, decode, tags_length};
 
 /// The size limit of an announcement. foca would keep one that fits no packet forever.
-const MAX_BROADCAST: usize = MAX_TAGS_SIZE + MAX_NAME_LENGTH + 100;
+const MAX_BROADCAST_BYTES: usize = MAX_TAGS_SIZE + MAX_NAME_LENGTH + 100;
 
 /// The kind of an announcement. A later announcement supersedes earlier ones of the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum AnnouncementKind {
     Tags,
     Leaving,
-    Forced,
+    ForceLeave,
 }
 
 /// The name, kind and version of an announcement.
 #[derive(Clone, Debug)]
-pub struct Key {
+pub struct BroadcastKey {
     name: Text,
-    kind: Kind,
+    kind: AnnouncementKind,
     version: Version,
 }
 
-impl foca::Invalidates for Key {
+impl foca::Invalidates for BroadcastKey {
     fn invalidates(&self, other: &Self) -> bool {
         self.name == other.name && self.kind == other.kind && self.version >= other.version
     }
@@ -39,7 +39,7 @@ impl foca::Invalidates for Key {
 
 #[derive(Debug, Default)]
 struct InboxState {
-    versions: BTreeMap<(Text, Kind), Version>,
+    versions: BTreeMap<(Text, AnnouncementKind), Version>,
     queue: Vec<Announcement>,
 }
 
@@ -47,13 +47,13 @@ struct InboxState {
 #[derive(Clone, Debug)]
 pub struct Inbox {
     state: Arc<Mutex<InboxState>>,
-    max: usize,
+    max_entries: usize,
 }
 
 impl Inbox {
     /// Remembers the versions of at most `max` names.
     pub fn new(max: usize) -> Self {
-        Self { state: Arc::default(), max: max.saturating_mul(3) }
+        Self { state: Arc::default(), max_entries: max.saturating_mul(3) }
     }
     /// Takes the new announcements.
     pub fn take(&self) -> Vec<Announcement> {
@@ -67,30 +67,35 @@ impl Inbox {
 }
 
 impl foca::BroadcastHandler<Identity> for Inbox {
-    type Key = Key;
+    type Key = BroadcastKey;
     type Error = Infallible;
 
-    fn receive_item(&mut self, data: &[u8], _sender: Option<&Identity>) -> Result<Option<Key>, Infallible> {
+    fn receive_item(&mut self, data: &[u8], _sender: Option<&Identity>) -> Result<Option<BroadcastKey>, Infallible> {
         // Announcements from a newer release are dropped without an error.
         let Some(announcement) = decode::<Announcement>(data) else { return Ok(None) };
-        if announcement.name.is_empty() || announcement.name.len() > MAX_NAME_LENGTH || data.len() > MAX_BROADCAST {
+        if announcement.name.is_empty() || announcement.name.len() > MAX_NAME_LENGTH || data.len() > MAX_BROADCAST_BYTES
+        {
             return Ok(None);
         }
-        let (kind, version) = match &announcement.what {
-            BroadcastKind::Tags { version, tags } if tags_length(tags) <= MAX_TAGS_SIZE => (Kind::Tags, *version),
+        let (kind, version) = match &announcement.kind {
+            BroadcastKind::Tags { version, tags } if tags_length(tags) <= MAX_TAGS_SIZE => {
+                (AnnouncementKind::Tags, *version)
+            }
             BroadcastKind::Tags { .. } => return Ok(None),
-            BroadcastKind::Leaving {} => (Kind::Leaving, (announcement.generation, 0)),
-            BroadcastKind::Forced { prune } => (Kind::Forced, (announcement.generation, u64::from(*prune))),
+            BroadcastKind::Leaving {} => (AnnouncementKind::Leaving, (announcement.generation, 0)),
+            BroadcastKind::ForceLeave { prune } => {
+                (AnnouncementKind::ForceLeave, (announcement.generation, u64::from(*prune)))
+            }
         };
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let version_key = (announcement.name.clone(), kind);
         match state.versions.get(&version_key) {
-            Some(known) if *known >= version => return Ok(None),
-            None if state.versions.len() >= self.max => return Ok(None),
+            Some(latest) if *latest >= version => return Ok(None),
+            None if state.versions.len() >= self.max_entries => return Ok(None),
             _ => {}
         }
         state.versions.insert(version_key, version);
-        let key = Key { name: announcement.name.clone(), kind, version };
+        let key = BroadcastKey { name: announcement.name.clone(), kind, version };
         state.queue.push(announcement);
         Ok(Some(key))
     }
@@ -103,19 +108,19 @@ mod tests {
     use super::*;
     use crate::wire::encode;
 
-    fn tags(name: &str, version: Version) -> Vec<u8> {
-        let what = BroadcastKind::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
-        encode(&Announcement { name: name.into(), generation: version.0, what }).unwrap()
+    fn encode_tags(name: &str, version: Version) -> Vec<u8> {
+        let kind = BroadcastKind::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
+        encode(&Announcement { name: name.into(), generation: version.0, kind }).unwrap()
     }
 
     #[test]
     fn only_newer_versions_are_queued() {
         let mut inbox = Inbox::new(2);
-        assert!(inbox.receive_item(&tags("a", (1, 1)), None).unwrap().is_some());
-        assert!(inbox.receive_item(&tags("a", (1, 1)), None).unwrap().is_none());
-        assert!(inbox.receive_item(&tags("a", (1, 2)), None).unwrap().is_some());
-        assert!(inbox.receive_item(&tags("a", (1, 1)), None).unwrap().is_none());
-        assert!(inbox.receive_item(&tags("a", (2, 0)), None).unwrap().is_some());
+        assert!(inbox.receive_item(&encode_tags("a", (1, 1)), None).unwrap().is_some());
+        assert!(inbox.receive_item(&encode_tags("a", (1, 1)), None).unwrap().is_none());
+        assert!(inbox.receive_item(&encode_tags("a", (1, 2)), None).unwrap().is_some());
+        assert!(inbox.receive_item(&encode_tags("a", (1, 1)), None).unwrap().is_none());
+        assert!(inbox.receive_item(&encode_tags("a", (2, 0)), None).unwrap().is_some());
         assert_eq!(inbox.take().len(), 3);
         assert!(inbox.take().is_empty());
         assert!(inbox.receive_item(b"junk", None).unwrap().is_none());
@@ -124,13 +129,13 @@ mod tests {
     #[test]
     fn oversized_broadcast_is_dropped() {
         let mut inbox = Inbox::new(10);
-        let mut long = tags("a", (1, 1));
-        long.resize(MAX_BROADCAST + 1, 0);
-        assert!(inbox.receive_item(&long, None).unwrap().is_none());
+        let mut oversized = encode_tags("a", (1, 1));
+        oversized.resize(MAX_BROADCAST_BYTES + 1, 0);
+        assert!(inbox.receive_item(&oversized, None).unwrap().is_none());
         let tags = BTreeMap::from([("k".into(), "v".repeat(MAX_TAGS_SIZE - 5).into())]);
         let longest = BroadcastKind::Tags { version: (u64::MAX, u64::MAX), tags };
         let announcement =
-            Announcement { name: "n".repeat(MAX_NAME_LENGTH).into(), generation: u64::MAX, what: longest };
+            Announcement { name: "n".repeat(MAX_NAME_LENGTH).into(), generation: u64::MAX, kind: longest };
         assert!(
             inbox.receive_item(&encode(&announcement).unwrap(), None).unwrap().is_some(),
             "the largest valid announcement is accepted"
@@ -141,10 +146,10 @@ mod tests {
     fn forged_names_use_bounded_memory() {
         let mut inbox = Inbox::new(10);
         for count in 0..1000 {
-            let _ = inbox.receive_item(&tags(&count.to_string(), (1, 1)), None);
+            let _ = inbox.receive_item(&encode_tags(&count.to_string(), (1, 1)), None);
         }
         assert_eq!(inbox.take().len(), 30);
         inbox.retain(|name| name == "7");
-        assert!(inbox.receive_item(&tags("900", (1, 1)), None).unwrap().is_some());
+        assert!(inbox.receive_item(&encode_tags("900", (1, 1)), None).unwrap().is_some());
     }
 }

@@ -11,11 +11,11 @@ impl Core {
     /// Sends an echo request to the member at `to`.
     pub fn send_echo(&mut self, to: SocketAddr) {
         self.echoes.entry(to).or_insert(false);
-        self.send_own_address(to, ECHO_REQUEST);
+        self.send_local_address(to, ECHO_REQUEST);
     }
 
     /// Whether the member has replied.
-    pub fn has_echo(&self, from: SocketAddr) -> bool {
+    pub fn has_echo_reply(&self, from: SocketAddr) -> bool {
         self.echoes.get(&from) == Some(&true)
     }
 
@@ -27,7 +27,7 @@ impl Core {
     pub(super) fn handle_echo_packet(&mut self, kind: u8, data: &[u8]) {
         match (decode::<SocketAddr>(data), kind) {
             (None, _) => self.dropped.malformed += 1,
-            (Some(from), ECHO_REQUEST) => self.send_own_address(from, ECHO_REPLY),
+            (Some(from), ECHO_REQUEST) => self.send_local_address(from, ECHO_REPLY),
             (Some(from), _) => match self.echoes.get_mut(&from) {
                 Some(replied) => *replied = true,
                 None => self.dropped.stale += 1,
@@ -35,7 +35,7 @@ impl Core {
         }
     }
 
-    fn send_own_address(&mut self, to: SocketAddr, kind: u8) {
+    fn send_local_address(&mut self, to: SocketAddr, kind: u8) {
         if let Some(bytes) = encode(&self.identity.address) {
             self.send(to, kind, &bytes);
         }

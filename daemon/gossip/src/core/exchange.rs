@@ -9,8 +9,8 @@ use foca::State as FocaState;
 use rand::RngExt as _;
 
 use super::table::{BUCKETS, Record, bucket};
-use super::timers::Due;
-use super::{Action, Core, Now, Stage};
+use super::timers::TimerKind;
+use super::{Action, Core, LeaveState, Now};
 use crate::identity::Identity;
 use crate::member::Status;
 use crate::wire::{Entry, Request, Response, State};
@@ -34,47 +34,47 @@ pub enum ExchangeOutcome {
     /// The exchange is complete.
     Done,
     /// Send this follow-up request on the same connection.
-    Ask(Request),
+    FollowUp(Request),
     /// The peer is this agent itself.
-    Own,
+    PeerIsSelf,
     /// Another member has this agent's name.
     Conflict { holder: SocketAddr },
     /// The peer rejected the request.
-    Refused(String),
+    Rejected(String),
 }
 
 impl Core {
     /// The join request, which carries this member's whole list.
-    pub fn join(&self) -> Request {
-        Request::Join { from: self.identity.clone(), entries: self.entries(|_| true) }
+    pub fn join_request(&self) -> Request {
+        Request::Join { sender: self.identity.clone(), entries: self.entries(|_| true) }
     }
 
     /// Handles a request. The caller handles keyring requests itself.
     pub fn handle_request(&mut self, now: Now, request: Request) -> Response {
-        let from = request.from().clone();
-        if self.stage == Stage::Left {
-            return Response::Refused { reason: "this agent has left the pool".into() };
+        let from = request.sender().clone();
+        if self.leave_state == LeaveState::Left {
+            return Response::Rejected { reason: "this agent has left the pool".into() };
         }
         if !from.is_valid() {
             self.dropped.malformed += 1;
-            return Response::Refused { reason: "invalid name, address or generation".into() };
+            return Response::Rejected { reason: "invalid name, address or generation".into() };
         }
         if from == self.identity {
-            return Response::Entries { entries: vec![self.own_entry()] };
+            return Response::Entries { entries: vec![self.local_entry()] };
         }
         if from.address == self.identity.address {
             self.dropped.conflict += 1;
             let reason = format!("both agents advertise {}: set `advertise.serf` of one of them", from.address);
-            return Response::Refused { reason };
+            return Response::Rejected { reason };
         }
         if let Some(holder) = self.conflicting_name_holder(&from, &request) {
             self.dropped.conflict += 1;
-            self.note_conflict(&from.name, holder, from.address);
-            return Response::Conflict { name: from.name.clone(), holder, own: from.address };
+            self.record_conflict(&from.name, holder, from.address);
+            return Response::Conflict { name: from.name.clone(), holder, claimant: from.address };
         }
-        if self.table.len() >= self.timing.members && self.table.get(&from.name).is_none() {
+        if self.table.len() >= self.timing.max_members && self.table.get(&from.name).is_none() {
             self.dropped.overload += 1;
-            return Response::Refused { reason: format!("the pool has {} members already", self.table.len()) };
+            return Response::Rejected { reason: format!("the pool has {} members already", self.table.len()) };
         }
         match request {
             Request::Join { entries, .. } => {
@@ -82,11 +82,11 @@ impl Core {
                 Response::Entries { entries: self.entries(|_| true) }
             }
             Request::Digest { buckets, .. } => {
-                let own = self.table.digest();
+                let local = self.table.digest();
                 let differing: Vec<u16> = if buckets.len() == BUCKETS {
                     (0..)
-                        .zip(own.iter().zip(&buckets))
-                        .filter(|(_, (own, other))| own != other)
+                        .zip(local.iter().zip(&buckets))
+                        .filter(|(_, (local, remote))| local != remote)
                         .map(|(index, _)| index)
                         .collect()
                 } else {
@@ -97,9 +97,9 @@ impl Core {
             }
             Request::Entries { entries, .. } => {
                 self.merge(now, entries, Some(&from));
-                Response::Entries { entries: vec![self.own_entry()] }
+                Response::Entries { entries: vec![self.local_entry()] }
             }
-            Request::Keyring { .. } => Response::Refused { reason: "no keyring here".into() },
+            Request::Keyring { .. } => Response::Rejected { reason: "no keyring here".into() },
         }
     }
 
@@ -114,16 +114,21 @@ impl Core {
     }
 
     /// Handles a response.
-    pub fn handle_response(&mut self, now: Now, why: ExchangeReason, response: Response) -> ExchangeOutcome {
-        if self.stage == Stage::Left {
+    pub fn handle_response(
+        &mut self,
+        now: Now,
+        exchange_reason: ExchangeReason,
+        response: Response,
+    ) -> ExchangeOutcome {
+        if self.leave_state == LeaveState::Left {
             return ExchangeOutcome::Done;
         }
         match response {
             Response::Entries { entries } => {
-                if let [only] = &entries[..]
-                    && only.identity == self.identity
+                if let [entry] = &entries[..]
+                    && entry.identity == self.identity
                 {
-                    return ExchangeOutcome::Own;
+                    return ExchangeOutcome::PeerIsSelf;
                 }
                 self.merge(now, entries, None);
                 ExchangeOutcome::Done
@@ -135,33 +140,39 @@ impl Core {
                     return ExchangeOutcome::Done;
                 }
                 let entries = self.entries(|name| buckets.iter().any(|index| usize::from(*index) == bucket(name)));
-                ExchangeOutcome::Ask(Request::Entries { from: self.identity.clone(), entries })
+                ExchangeOutcome::FollowUp(Request::Entries { sender: self.identity.clone(), entries })
             }
-            Response::Conflict { name, holder, own } if name == self.identity.name && own == self.identity.address => {
-                self.note_conflict(&name, holder, own);
+            Response::Conflict { name, holder, claimant: rejected_address }
+                if name == self.identity.name && rejected_address == self.identity.address =>
+            {
+                self.record_conflict(&name, holder, rejected_address);
                 ExchangeOutcome::Conflict { holder }
             }
             Response::Conflict { .. } | Response::Keyring { .. } => {
-                ExchangeOutcome::Refused("it sent an unexpected response".into())
+                ExchangeOutcome::Rejected("it sent an unexpected response".into())
             }
-            Response::Refused { reason } => {
-                tracing::debug!(?why, reason, "a member refused an exchange");
-                ExchangeOutcome::Refused(reason)
+            Response::Rejected { reason } => {
+                tracing::debug!(?exchange_reason, reason, "a member refused an exchange");
+                ExchangeOutcome::Rejected(reason)
             }
         }
     }
 
-    pub(super) fn begin_sync(&mut self, now: Now) {
-        let present = self.present();
+    pub(super) fn start_sync(&mut self, now: Now) {
+        let present = self.present_members();
         if !present.is_empty() {
             let to = present[self.rng.random_range(0..present.len())].address;
-            self.actions.push(Action::Exchange { to, why: ExchangeReason::Sync, request: self.digest() });
+            self.take_actions.push(Action::Exchange {
+                to,
+                reason: ExchangeReason::Sync,
+                request: self.digest_request(),
+            });
         }
-        let after = self.jittered(self.timing.sync);
-        self.timers.push(now.at + after, Due::Sync);
+        let delay = self.jittered(self.timing.sync_interval);
+        self.timers.push(now.monotonic + delay, TimerKind::Sync);
     }
 
-    pub(super) fn begin_reconnect(&mut self, now: Now) {
+    pub(super) fn start_reconnect(&mut self, now: Now) {
         let failed: Vec<_> = self
             .table
             .records()
@@ -170,10 +181,14 @@ impl Core {
             .collect();
         if !failed.is_empty() {
             let to = failed[self.rng.random_range(0..failed.len())];
-            self.actions.push(Action::Exchange { to, why: ExchangeReason::Reconnect, request: self.digest() });
+            self.take_actions.push(Action::Exchange {
+                to,
+                reason: ExchangeReason::Reconnect,
+                request: self.digest_request(),
+            });
         }
-        let after = self.jittered(self.timing.reconnect);
-        self.timers.push(now.at + after, Due::Reconnect);
+        let delay = self.jittered(self.timing.reconnect_interval);
+        self.timers.push(now.monotonic + delay, TimerKind::Reconnect);
     }
 
     /// Contacts a suspect over TCP, so that it can refute the suspicion even if UDP is lost or filtered.
@@ -188,31 +203,31 @@ impl Core {
             version: record.version,
             tags: BTreeMap::new(),
         };
-        let request = Request::Entries { from: self.identity.clone(), entries: vec![entry] };
-        self.actions.push(Action::Exchange { to, why: ExchangeReason::Confirm, request });
+        let request = Request::Entries { sender: self.identity.clone(), entries: vec![entry] };
+        self.take_actions.push(Action::Exchange { to, reason: ExchangeReason::Confirm, request });
     }
 
-    fn digest(&self) -> Request {
-        Request::Digest { from: self.identity.clone(), buckets: self.table.digest() }
+    fn digest_request(&self) -> Request {
+        Request::Digest { sender: self.identity.clone(), buckets: self.table.digest() }
     }
 
     /// The other members that are alive or leaving.
-    pub fn present(&self) -> Vec<Identity> {
+    pub fn present_members(&self) -> Vec<Identity> {
         let local_name = &self.identity.name;
         let others =
             self.table.records().filter(|record| record.status.is_present() && record.identity.name != *local_name);
         others.map(|record| record.identity.clone()).collect()
     }
 
-    pub(super) fn own_entry(&self) -> Entry {
+    pub(super) fn local_entry(&self) -> Entry {
         let local_record = self.table.get(&self.identity.name);
         Entry {
             identity: self.identity.clone(),
             incarnation: self.codec.incarnation(),
-            state: match self.stage {
-                Stage::Running => State::Alive,
-                Stage::Leaving => State::Leaving,
-                Stage::Left => State::Left,
+            state: match self.leave_state {
+                LeaveState::Running => State::Alive,
+                LeaveState::Leaving => State::Leaving,
+                LeaveState::Left => State::Left,
             },
             since: local_record.map_or(0, |local_record| local_record.since.0),
             version: local_record.map_or((self.identity.generation, 0), |local_record| local_record.version),
@@ -226,7 +241,7 @@ impl Core {
             self.foca.iter_membership_state().map(|m| (m.id(), (m.incarnation(), m.state()))).collect();
         let entry = |record: &Record| {
             if record.identity.name == self.identity.name {
-                return self.own_entry();
+                return self.local_entry();
             }
             let (incarnation, state) = states.get(&record.identity).copied().unwrap_or((0, FocaState::Down));
             Entry {

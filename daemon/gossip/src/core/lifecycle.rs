@@ -8,8 +8,8 @@ use nomadd_model::{Text, Time};
 use rand::RngExt as _;
 
 use super::table::Record;
-use super::timers::Due;
-use super::{Action, Core, HOUSEKEEPING_INTERVAL, Now, Stage, nanos};
+use super::timers::TimerKind;
+use super::{Action, Core, HOUSEKEEPING_INTERVAL, LeaveState, Now, nanos};
 use crate::error::{ForceLeaveError, TagsError};
 use crate::identity::Identity;
 use crate::member::{Prune, Status};
@@ -24,14 +24,14 @@ const MAX_LEAVE_NOTIFICATIONS: usize = 5;
 
 impl Core {
     /// Handles a notification from foca.
-    pub(super) fn on_notification(&mut self, now: Now, notice: OwnedNotification<Identity>) {
-        match notice {
+    pub(super) fn on_notification(&mut self, now: Now, notification: OwnedNotification<Identity>) {
+        match notification {
             OwnedNotification::MemberUp(identity) => self.on_member_up(now, identity),
             OwnedNotification::MemberDown(identity) => self.on_member_down(now, &identity),
             OwnedNotification::Rename(old, new) => self.on_member_renamed(now, &old, new),
             // This member is connected. Broadcast its tags, which also happens in each new generation.
-            OwnedNotification::Active => self.broadcast_own_tags(),
-            OwnedNotification::Defunct if self.stage == Stage::Running => {
+            OwnedNotification::Active => self.broadcast_local_tags(),
+            OwnedNotification::Defunct if self.leave_state == LeaveState::Running => {
                 self.start_generation(now, self.identity.generation + 1);
             }
             _ => {}
@@ -42,7 +42,7 @@ impl Core {
         if let Some(holder) = self.prior_name_holder(&identity) {
             // Drop it from foca without notifying other members.
             self.dropped.conflict += 1;
-            self.note_conflict(&identity.name, holder, identity.address);
+            self.record_conflict(&identity.name, holder, identity.address);
             self.forget_in_foca(now, identity);
             return;
         }
@@ -55,21 +55,21 @@ impl Core {
             self.forget_in_foca(now, identity);
             return;
         }
-        if self.table.len() >= self.timing.members && self.table.get(&identity.name).is_none() {
+        if self.table.len() >= self.timing.max_members && self.table.get(&identity.name).is_none() {
             self.dropped.overload += 1;
             self.forget_in_foca(now, identity);
             return;
         }
         let (mut version, mut tags) = Default::default();
         let mut since = self.monotonic_wall_time(now);
-        if let Some(known) = self.table.get(&identity.name) {
+        if let Some(existing) = self.table.get(&identity.name) {
             // Tags from a later generation of this name do not belong to this member.
-            if known.identity.generation <= identity.generation {
-                (version, tags) = (known.version, known.tags.clone());
+            if existing.identity.generation <= identity.generation {
+                (version, tags) = (existing.version, existing.tags.clone());
             }
-            if known.status == Status::Alive {
-                since = known.since;
-                if known.identity == identity {
+            if existing.status == Status::Alive {
+                since = existing.since;
+                if existing.identity == identity {
                     return;
                 }
             }
@@ -80,15 +80,17 @@ impl Core {
         {
             (version, tags) = (early_version, early_tags);
         }
-        self.table.put(Record { identity, status: Status::Alive, since, version, tags, forced: None });
+        self.table.insert(Record { identity, status: Status::Alive, since, version, tags, force_leave: None });
     }
 
     fn on_member_down(&mut self, now: Now, identity: &Identity) {
         let since = self.monotonic_wall_time(now);
         let Some(record) = self.table.get(&identity.name).filter(|record| record.identity == *identity) else { return };
-        let forced =
-            record.forced.filter(|(_, at)| now.at.saturating_sub(*at) < FORCE_LEAVE_TTL).map(|(prune, _)| prune);
-        match (forced, record.status) {
+        let force_leave = record
+            .force_leave
+            .filter(|(_, forced_at)| now.monotonic.saturating_sub(*forced_at) < FORCE_LEAVE_TTL)
+            .map(|(prune, _)| prune);
+        match (force_leave, record.status) {
             (Some(Prune::Remove), _) => self.table.prune(identity.clone(), since),
             (Some(Prune::Keep), _) | (None, Status::Leaving | Status::Left) => {
                 self.table.set_status(&identity.name, Status::Left, since);
@@ -110,7 +112,7 @@ impl Core {
             && record.identity.generation <= new.generation
         {
             let name = new.name.clone();
-            self.table.change(&name, |record| record.identity = new.clone());
+            self.table.update(&name, |record| record.identity = new.clone());
             self.on_member_down(now, &new);
         }
     }
@@ -129,7 +131,7 @@ impl Core {
             return false;
         }
         let newer = record.identity.clone();
-        self.note_conflict(&older.name, older.address, newer.address);
+        self.record_conflict(&older.name, older.address, newer.address);
         self.table.set_status(&older.name, Status::Failed, self.monotonic_wall_time(now));
         self.forget_in_foca(now, newer);
         true
@@ -144,10 +146,10 @@ impl Core {
             return;
         }
         self.identity.generation = generation;
-        self.actions.push(Action::PersistGeneration { generation });
+        self.take_actions.push(Action::PersistGeneration { generation });
         let identity = self.identity.clone();
         let name = identity.name.clone();
-        self.table.change(&name, |record| {
+        self.table.update(&name, |record| {
             record.identity = identity.clone();
             record.version = (generation, 0);
         });
@@ -160,13 +162,13 @@ impl Core {
 
     /// Handles a broadcast that has not been seen before.
     pub(super) fn on_announcement(&mut self, now: Now, announcement: Announcement) {
-        let Announcement { name, generation, what } = announcement;
+        let Announcement { name, generation, kind } = announcement;
         let is_local = name == self.identity.name;
-        match what {
-            BroadcastKind::Tags { version, tags } if is_local => self.on_own_tags(version, &tags),
+        match kind {
+            BroadcastKind::Tags { version, tags } if is_local => self.on_local_tags(version, &tags),
             BroadcastKind::Tags { version, tags } => match self.table.get(&name) {
                 Some(record) if version <= record.version => {}
-                Some(record) if version.0 <= record.identity.generation => self.table.change(&name, |record| {
+                Some(record) if version.0 <= record.identity.generation => self.table.update(&name, |record| {
                     record.version = version;
                     record.tags = tags;
                 }),
@@ -189,7 +191,7 @@ impl Core {
                     Status::Leaving | Status::Left => {}
                 }
             }
-            BroadcastKind::Forced { prune } => {
+            BroadcastKind::ForceLeave { prune } => {
                 let prune = if prune { Prune::Remove } else { Prune::Keep };
                 self.apply_force_leave(now, &name, generation, prune);
             }
@@ -203,7 +205,7 @@ impl Core {
         };
         match (record.status.is_present(), prune) {
             // It may be dead but not yet detected. Only mark it: a live member is never taken down.
-            (true, _) => self.table.change(name, |record| record.forced = Some((prune, now.at))),
+            (true, _) => self.table.update(name, |record| record.force_leave = Some((prune, now.monotonic))),
             (false, Prune::Remove) => {
                 let identity = record.identity.clone();
                 self.table.prune(identity, since);
@@ -214,22 +216,23 @@ impl Core {
 
     /// Refutes wrong tags that others attribute to this generation by broadcasting a higher version. Tags of other
     /// generations are ignored.
-    fn on_own_tags(&mut self, version: Version, tags: &BTreeMap<Text, Text>) {
+    fn on_local_tags(&mut self, version: Version, tags: &BTreeMap<Text, Text>) {
         let Some(local_record) = self.table.get(&self.identity.name) else { return };
-        let known = version < local_record.version || (version == local_record.version && *tags == local_record.tags);
-        if known || version.0 != self.identity.generation {
+        let is_consistent =
+            version < local_record.version || (version == local_record.version && *tags == local_record.tags);
+        if is_consistent || version.0 != self.identity.generation {
             return;
         }
         let name = self.identity.name.clone();
-        self.table.change(&name, |record| record.version = (version.0, version.1.saturating_add(1)));
-        self.broadcast_own_tags();
+        self.table.update(&name, |record| record.version = (version.0, version.1.saturating_add(1)));
+        self.broadcast_local_tags();
     }
 
     /// Broadcasts this member's current tags.
-    pub(super) fn broadcast_own_tags(&mut self) {
+    pub(super) fn broadcast_local_tags(&mut self) {
         let Some(local_record) = self.table.get(&self.identity.name) else { return };
-        let what = BroadcastKind::Tags { version: local_record.version, tags: local_record.tags.clone() };
-        self.broadcast(&Announcement { name: self.identity.name.clone(), generation: self.identity.generation, what });
+        let kind = BroadcastKind::Tags { version: local_record.version, tags: local_record.tags.clone() };
+        self.broadcast(&Announcement { name: self.identity.name.clone(), generation: self.identity.generation, kind });
     }
 
     pub(super) fn broadcast(&mut self, announcement: &Announcement) {
@@ -246,11 +249,11 @@ impl Core {
         if self.table.get(&name).is_some_and(|local_record| local_record.tags == tags) {
             return Ok(());
         }
-        self.table.change(&name, |record| {
+        self.table.update(&name, |record| {
             record.version.1 += 1;
             record.tags = tags;
         });
-        self.broadcast_own_tags();
+        self.broadcast_local_tags();
         self.foca_step(now, |foca, effects| foca.gossip(effects));
         Ok(())
     }
@@ -261,11 +264,12 @@ impl Core {
         let Some(record) = self.table.get(name) else {
             return match self.table.tombstone(name) {
                 Some(_) => Ok(()),
-                None => Err(ForceLeaveError::Unknown(name.clone())),
+                None => Err(ForceLeaveError::UnknownMember(name.clone())),
             };
         };
-        let (generation, what) = (record.identity.generation, BroadcastKind::Forced { prune: prune == Prune::Remove });
-        self.broadcast(&Announcement { name: name.clone(), generation, what });
+        let (generation, kind) =
+            (record.identity.generation, BroadcastKind::ForceLeave { prune: prune == Prune::Remove });
+        self.broadcast(&Announcement { name: name.clone(), generation, kind });
         // Apply it directly too: foca ignores a broadcast that it knows from an earlier attempt.
         self.apply_force_leave(now, name, generation, prune);
         self.foca_step(now, |foca, effects| foca.gossip(effects));
@@ -273,15 +277,15 @@ impl Core {
     }
 
     /// Announces that this member is leaving. Returns false if there are no other members.
-    pub fn begin_leave(&mut self, now: Now) -> bool {
-        if self.stage == Stage::Running {
-            self.stage = Stage::Leaving;
+    pub fn start_leave(&mut self, now: Now) -> bool {
+        if self.leave_state == LeaveState::Running {
+            self.leave_state = LeaveState::Leaving;
             let name = self.identity.name.clone();
             self.table.set_status(&name, Status::Leaving, self.monotonic_wall_time(now));
             self.broadcast(&Announcement {
                 name,
                 generation: self.identity.generation,
-                what: BroadcastKind::Leaving {},
+                kind: BroadcastKind::Leaving {},
             });
             self.foca_step(now, |foca, effects| foca.gossip(effects));
         }
@@ -294,32 +298,32 @@ impl Core {
     }
 
     /// Leaves the pool. Returns requests to send over TCP, so that at least a few members learn of it reliably.
-    pub fn end_leave(&mut self, now: Now) -> Vec<(Identity, Request)> {
-        if self.stage == Stage::Left {
+    pub fn finish_leave(&mut self, now: Now) -> Vec<(Identity, Request)> {
+        if self.leave_state == LeaveState::Left {
             return Vec::new();
         }
-        self.stage = Stage::Leaving;
+        self.leave_state = LeaveState::Leaving;
         self.foca_step(now, |foca, effects| foca.leave_cluster(effects));
         for _ in 0..3 {
             self.foca_step(now, |foca, effects| foca.gossip(effects));
         }
-        self.stage = Stage::Left;
+        self.leave_state = LeaveState::Left;
         let name = self.identity.name.clone();
         self.table.set_status(&name, Status::Left, self.monotonic_wall_time(now));
-        let local_entry = self.own_entry();
-        let mut others = self.present();
+        let local_entry = self.local_entry();
+        let mut candidates = self.present_members();
         let mut notifications = Vec::new();
-        while notifications.len() < MAX_LEAVE_NOTIFICATIONS && !others.is_empty() {
-            let other = others.swap_remove(self.rng.random_range(0..others.len()));
+        while notifications.len() < MAX_LEAVE_NOTIFICATIONS && !candidates.is_empty() {
+            let peer = candidates.swap_remove(self.rng.random_range(0..candidates.len()));
             let entries = vec![Entry { state: State::Left, ..local_entry.clone() }];
-            notifications.push((other, Request::Entries { from: self.identity.clone(), entries }));
+            notifications.push((peer, Request::Entries { sender: self.identity.clone(), entries }));
         }
         notifications
     }
 
     /// Whether this member has left.
     pub fn has_left(&self) -> bool {
-        self.stage == Stage::Left
+        self.leave_state == LeaveState::Left
     }
 
     /// Starts a generation far in the future, as a wrong clock would.
@@ -336,10 +340,10 @@ impl Core {
 
     pub(super) fn run_housekeeping(&mut self, now: Now) {
         // At the member limit, reap all down members at once: an attacker may have invented them.
-        let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.timing.members;
+        let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.timing.max_members;
         self.table.reap(if is_full { self.monotonic_wall_time(now) } else { self.reap_cutoff(now) });
-        self.table.expire_forced(|at| now.at.saturating_sub(at) >= FORCE_LEAVE_TTL);
-        let expired = self.down_members.values().filter(|(at, _)| is_full || *at <= now.at);
+        self.table.expire_force_leaves(|time| now.monotonic.saturating_sub(time) >= FORCE_LEAVE_TTL);
+        let expired = self.down_members.values().filter(|(time, _)| is_full || *time <= now.monotonic);
         for identity in expired.map(|(_, identity)| identity.clone()).collect::<Vec<_>>() {
             self.down_members.remove(&identity.address);
             self.foca_step(now, |foca, effects| foca.handle_timer(foca::Timer::RemoveDown(identity), effects));
@@ -347,17 +351,17 @@ impl Core {
         let (table, early_tags) = (&self.table, &mut self.early_tags);
         self.inbox.retain(|name| table.get(name).is_some() || table.tombstone(name).is_some());
         early_tags.clear();
-        self.timers.push(now.at + HOUSEKEEPING_INTERVAL, Due::Housekeeping);
+        self.timers.push(now.monotonic + HOUSEKEEPING_INTERVAL, TimerKind::Housekeeping);
     }
 
     /// The cutoff for reaping: members that went down or were pruned at or before this time are forgotten.
     pub(super) fn reap_cutoff(&self, now: Now) -> Time {
-        Time(self.monotonic_wall_time(now).0.saturating_sub(nanos(self.timing.reap)))
+        Time(self.monotonic_wall_time(now).0.saturating_sub(nanos(self.timing.reap_timeout)))
     }
 
     /// Scales a duration by a random factor between 0.8 and 1.2.
-    pub(super) fn jittered(&mut self, span: Duration) -> Duration {
-        span.mul_f64(self.rng.random_range(0.8..1.2))
+    pub(super) fn jittered(&mut self, duration: Duration) -> Duration {
+        duration.mul_f64(self.rng.random_range(0.8..1.2))
     }
 }
 

@@ -23,7 +23,7 @@ impl Core {
                 continue;
             }
             if entry.identity.name == self.identity.name || entry.identity.address == self.identity.address {
-                self.merge_own(now, &entry);
+                self.merge_local(now, &entry);
                 continue;
             }
             let is_sender = from == Some(&entry.identity);
@@ -32,7 +32,7 @@ impl Core {
     }
 
     /// Handles an entry about this member.
-    fn merge_own(&mut self, now: Now, entry: &Entry) {
+    fn merge_local(&mut self, now: Now, entry: &Entry) {
         let Entry { identity, incarnation, state, since: _, version: _, tags: _ } = entry;
         if identity.name != self.identity.name || identity.address != self.identity.address {
             // A previous owner of the address or name. If it is alive, its own packets trigger the conflict check.
@@ -48,7 +48,9 @@ impl Core {
         let (identity, incarnation) = (identity.clone(), *incarnation);
         let foca_state = match state {
             State::Suspect => foca::State::Suspect,
-            State::Failed | State::Left | State::Pruned if self.stage == super::Stage::Running => foca::State::Down,
+            State::Failed | State::Left | State::Pruned if self.leave_state == super::LeaveState::Running => {
+                foca::State::Down
+            }
             _ => return,
         };
         let member = foca::Member::new(identity, incarnation, foca_state);
@@ -59,7 +61,7 @@ impl Core {
         // The time comes from another host's clock. An entry dated in the future would never be reaped.
         entry.since = entry.since.min(self.monotonic_wall_time(now).0);
         let name = entry.identity.name.clone();
-        let present = matches!(entry.state, State::Alive | State::Suspect | State::Leaving);
+        let is_present_state = matches!(entry.state, State::Alive | State::Suspect | State::Leaving);
         let mut evicted_newer = false;
         if self
             .table
@@ -68,10 +70,10 @@ impl Core {
         {
             return;
         }
-        if present {
+        if is_present_state {
             if let Some(holder) = self.prior_name_holder(&entry.identity) {
                 self.dropped.conflict += 1;
-                self.note_conflict(&name, holder, entry.identity.address);
+                self.record_conflict(&name, holder, entry.identity.address);
                 return;
             }
             evicted_newer = self.evict_newer_name_holder(now, &entry.identity);
@@ -80,14 +82,14 @@ impl Core {
             return;
         }
         match self.table.get(&name) {
-            None if self.table.len() >= self.timing.members => {
+            None if self.table.len() >= self.timing.max_members => {
                 self.dropped.overload += 1;
                 return;
             }
             None => self.merge_unknown(now, &entry, rebroadcast),
-            Some(known) => {
-                let known = known.clone();
-                self.merge_known(now, &entry, &known, evicted_newer, rebroadcast);
+            Some(existing) => {
+                let existing = existing.clone();
+                self.merge_known(now, &entry, &existing, evicted_newer, rebroadcast);
             }
         }
         self.merge_tags(entry, is_sender);
@@ -107,14 +109,14 @@ impl Core {
         }
     }
 
-    fn merge_known(&mut self, now: Now, entry: &Entry, known: &Record, evicted_newer: bool, rebroadcast: bool) {
+    fn merge_known(&mut self, now: Now, entry: &Entry, existing: &Record, evicted_newer: bool, rebroadcast: bool) {
         let Entry { identity, state, .. } = entry;
-        let (name, present) = (&identity.name, known.status.is_present());
-        let is_newer_generation = identity.generation > known.identity.generation;
-        if identity.generation < known.identity.generation && !evicted_newer {
+        let (name, was_present) = (&identity.name, existing.status.is_present());
+        let is_newer_generation = identity.generation > existing.identity.generation;
+        if identity.generation < existing.identity.generation && !evicted_newer {
             return;
         }
-        if identity.address != known.identity.address && present && !is_present(*state) {
+        if identity.address != existing.identity.address && was_present && !is_present(*state) {
             // The entry reports another generation at another address as down, while this one is alive.
             return;
         }
@@ -127,23 +129,23 @@ impl Core {
                 }
             }
             // Treat it as a suspect: a live member refutes that, and otherwise the probes confirm it.
-            State::Failed if present => self.apply_to_foca(now, entry, rebroadcast),
+            State::Failed if was_present => self.apply_to_foca(now, entry, rebroadcast),
             State::Failed if is_newer_generation => self.insert_down_member(entry, Status::Failed),
             State::Failed => {}
             State::Left => {
-                if present {
+                if was_present {
                     // Set first, so that foca's down notification counts as a leave and not as a failure.
                     self.table.set_status(name, Status::Leaving, self.monotonic_wall_time(now));
                     self.apply_to_foca(now, entry, rebroadcast);
                 }
-                if is_newer_generation || known.status != Status::Left {
+                if is_newer_generation || existing.status != Status::Left {
                     self.insert_down_member(entry, Status::Left);
                 }
             }
             // It is alive here, which the member that pruned it will learn.
-            State::Pruned if present && !is_newer_generation => {}
+            State::Pruned if was_present && !is_newer_generation => {}
             State::Pruned => {
-                if present {
+                if was_present {
                     self.apply_to_foca(now, entry, rebroadcast);
                 }
                 self.table.prune(identity.clone(), Time(entry.since));
@@ -169,22 +171,22 @@ impl Core {
 
     fn insert_down_member(&mut self, entry: &Entry, status: Status) {
         let Entry { identity, since, version, tags, .. } = entry.clone();
-        self.table.put(Record { identity, status, since: Time(since), version, tags, forced: None });
+        self.table.insert(Record { identity, status, since: Time(since), version, tags, force_leave: None });
     }
 
     fn merge_tags(&mut self, entry: Entry, is_sender: bool) {
         let Entry { identity, version, tags, .. } = entry;
-        let Some(known) = self.table.get(&identity.name) else { return };
-        if known.version >= version || version.0 > known.identity.generation {
+        let Some(existing) = self.table.get(&identity.name) else { return };
+        if existing.version >= version || version.0 > existing.identity.generation {
             return;
         }
-        self.table.change(&identity.name, |record| {
+        self.table.update(&identity.name, |record| {
             record.version = version;
             record.tags.clone_from(&tags);
         });
         if is_sender {
-            let what = BroadcastKind::Tags { version, tags };
-            self.broadcast(&Announcement { name: identity.name, generation: identity.generation, what });
+            let kind = BroadcastKind::Tags { version, tags };
+            self.broadcast(&Announcement { name: identity.name, generation: identity.generation, kind });
         }
     }
 }

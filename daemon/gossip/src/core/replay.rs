@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use crate::identity::Identity;
 
 /// How far out of order a packet may arrive.
-const WIDTH: u64 = 128;
+const WINDOW_SIZE: u64 = 128;
 
 #[derive(Debug)]
 struct Window {
@@ -29,20 +29,20 @@ pub enum ReplayError {
 
 /// Windows of all senders.
 #[derive(Debug)]
-pub struct Replay {
+pub struct ReplayFilter {
     windows: HashMap<SocketAddr, Window>,
-    max: usize,
+    max_senders: usize,
 }
 
-impl Replay {
-    /// For at most `max` senders.
-    pub fn new(max: usize) -> Self {
-        Self { windows: HashMap::new(), max }
+impl ReplayFilter {
+    /// For at most `max_senders` senders.
+    pub fn new(max_senders: usize) -> Self {
+        Self { windows: HashMap::new(), max_senders }
     }
 
     /// Records a packet, or rejects it as a replay.
     pub fn check(&mut self, sender: &Identity, sequence: u64) -> Result<(), ReplayError> {
-        if self.windows.len() >= self.max && !self.windows.contains_key(&sender.address) {
+        if self.windows.len() >= self.max_senders && !self.windows.contains_key(&sender.address) {
             // Only a flood of forged senders gets here, which is possible only without encryption.
             self.windows.clear();
         }
@@ -60,12 +60,12 @@ impl Replay {
         }
         if sequence > window.highest {
             let shift = sequence - window.highest;
-            window.seen = if shift >= WIDTH { 1 } else { (window.seen << shift) | 1 };
+            window.seen = if shift >= WINDOW_SIZE { 1 } else { (window.seen << shift) | 1 };
             window.highest = sequence;
             return Ok(());
         }
         let behind = window.highest - sequence;
-        if behind >= WIDTH || window.seen & (1 << behind) != 0 {
+        if behind >= WINDOW_SIZE || window.seen & (1 << behind) != 0 {
             return Err(ReplayError::Replayed);
         }
         window.seen |= 1 << behind;
@@ -83,10 +83,10 @@ mod tests {
 
     #[test]
     fn reordered_packet_is_accepted_once() {
-        let mut replay = Replay::new(10);
-        for count in [5, 6, 9, 7, 8, 200, 73] {
-            assert_eq!(replay.check(&sender(1), count), Ok(()), "{count}");
-            assert_eq!(replay.check(&sender(1), count), Err(ReplayError::Replayed), "{count}");
+        let mut replay = ReplayFilter::new(10);
+        for sequence in [5, 6, 9, 7, 8, 200, 73] {
+            assert_eq!(replay.check(&sender(1), sequence), Ok(()), "{sequence}");
+            assert_eq!(replay.check(&sender(1), sequence), Err(ReplayError::Replayed), "{sequence}");
         }
         assert_eq!(replay.check(&sender(1), 72), Err(ReplayError::Replayed), "too far behind to know");
         assert_eq!(replay.check(&sender(2), 1), Ok(()), "a new generation starts a new window");
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn forged_senders_use_bounded_memory() {
-        let mut replay = Replay::new(10);
+        let mut replay = ReplayFilter::new(10);
         for port in 1..1000 {
             let address = SocketAddr::from(([127, 0, 0, 1], port));
             let _ = replay.check(&Identity { address, ..sender(1) }, 1);

@@ -25,8 +25,8 @@ pub struct Record {
     pub since: Time,
     pub version: Version,
     pub tags: BTreeMap<Text, Text>,
-    /// A pending force-leave and its time (`Now::at`). It takes effect if the member is found down soon afterwards.
-    pub forced: Option<(Prune, Duration)>,
+    /// A pending force-leave and its time (`Now::monotonic`). It takes effect if the member is found down soon afterwards.
+    pub force_leave: Option<(Prune, Duration)>,
 }
 
 /// A pruned member, remembered so that other lists do not reintroduce it.
@@ -66,13 +66,13 @@ impl Table {
     }
 
     /// Inserts or replaces a record and removes the name's tombstone.
-    pub fn put(&mut self, record: Record) {
+    pub fn insert(&mut self, record: Record) {
         self.revision += 1;
         self.tombstones.remove(&record.identity.name);
         self.records.insert(record.identity.name.clone(), record);
     }
     /// Changes a record.
-    pub fn change(&mut self, name: &str, update: impl FnOnce(&mut Record)) {
+    pub fn update(&mut self, name: &str, update: impl FnOnce(&mut Record)) {
         if let Some(record) = self.records.get_mut(name) {
             update(record);
             self.revision += 1;
@@ -81,7 +81,7 @@ impl Table {
     /// Sets the status and its timestamp, if the status differs.
     pub fn set_status(&mut self, name: &str, status: Status, since: Time) {
         if self.records.get(name).is_some_and(|record| record.status != status) {
-            self.change(name, |record| {
+            self.update(name, |record| {
                 record.status = status;
                 record.since = since;
             });
@@ -97,19 +97,19 @@ impl Table {
         }
     }
     /// Forgets the members that went down or were pruned at or before the cutoff.
-    pub fn reap(&mut self, since: Time) {
+    pub fn reap(&mut self, cutoff: Time) {
         let before = self.records.len();
-        self.records.retain(|_, record| record.status.is_present() || record.since > since);
+        self.records.retain(|_, record| record.status.is_present() || record.since > cutoff);
         if self.records.len() != before {
             self.revision += 1;
         }
-        self.tombstones.retain(|_, tombstone| tombstone.since > since);
+        self.tombstones.retain(|_, tombstone| tombstone.since > cutoff);
     }
 
     /// Drops the force-leave marks for whose time `is_expired` returns true.
-    pub fn expire_forced(&mut self, is_expired: impl Fn(Duration) -> bool) {
+    pub fn expire_force_leaves(&mut self, is_expired: impl Fn(Duration) -> bool) {
         for record in self.records.values_mut() {
-            if record.forced.take_if(|(_, at)| is_expired(*at)).is_some() {
+            if record.force_leave.take_if(|(_, forced_at)| is_expired(*forced_at)).is_some() {
                 self.revision += 1;
             }
         }
@@ -123,7 +123,7 @@ impl Table {
             tags: record.tags.clone(),
             status: record.status,
             generation: record.identity.generation,
-            force_leave_pending: record.forced.is_some() && record.status.is_present(),
+            force_leave_pending: record.force_leave.is_some() && record.status.is_present(),
         };
         self.records.values().map(to_member).collect()
     }
@@ -133,10 +133,10 @@ impl Table {
         let mut sums = vec![0_u64; BUCKETS];
         let mut add = |identity: &Identity, status: u64, version: Version| {
             let mut hash = Fnv::new();
-            hash.bytes(identity.name.as_bytes());
-            hash.bytes(identity.address.to_string().as_bytes());
+            hash.write(identity.name.as_bytes());
+            hash.write(identity.address.to_string().as_bytes());
             for number in [identity.generation, status, version.0, version.1] {
-                hash.bytes(&number.to_be_bytes());
+                hash.write(&number.to_be_bytes());
             }
             if let Some(slot) = sums.get_mut(bucket(&identity.name)) {
                 *slot = slot.wrapping_add(hash.0);
@@ -161,7 +161,7 @@ impl Table {
 /// The bucket of a name; the same at every member and in every release.
 pub fn bucket(name: &str) -> usize {
     let mut hash = Fnv::new();
-    hash.bytes(name.as_bytes());
+    hash.write(name.as_bytes());
     (hash.0 % BUCKETS as u64) as usize
 }
 
@@ -171,7 +171,7 @@ impl Fnv {
     fn new() -> Self {
         Self(0xcbf2_9ce4_8422_2325)
     }
-    fn bytes(&mut self, bytes: &[u8]) {
+    fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
@@ -185,21 +185,21 @@ mod tests {
 
     fn record(name: &str, generation: u64, status: Status) -> Record {
         let identity = Identity { name: name.into(), address: "127.0.0.1:1".parse().unwrap(), generation };
-        Record { identity, status, since: Time(10), version: (generation, 0), tags: BTreeMap::new(), forced: None }
+        Record { identity, status, since: Time(10), version: (generation, 0), tags: BTreeMap::new(), force_leave: None }
     }
 
     #[test]
     fn digests_differ_exactly_where_lists_do() {
         let (mut a, mut b) = (Table::default(), Table::default());
         for name in ["x", "y", "z"] {
-            a.put(record(name, 1, Status::Alive));
+            a.insert(record(name, 1, Status::Alive));
         }
         for name in ["z", "x", "y"] {
-            b.put(Record { since: Time(99), ..record(name, 1, Status::Alive) });
+            b.insert(Record { since: Time(99), ..record(name, 1, Status::Alive) });
         }
         assert_eq!(a.digest(), b.digest(), "timestamps are not part of the digest");
         b.set_status("y", Status::Failed, Time(5));
-        let differing: Vec<_> = (0..BUCKETS).filter(|at| a.digest()[*at] != b.digest()[*at]).collect();
+        let differing: Vec<_> = (0..BUCKETS).filter(|index| a.digest()[*index] != b.digest()[*index]).collect();
         assert_eq!(differing, [bucket("y")]);
     }
 
@@ -215,11 +215,11 @@ mod tests {
     #[test]
     fn down_members_are_reaped() {
         let mut table = Table::default();
-        table.put(record("alive", 1, Status::Alive));
-        table.put(record("failed", 1, Status::Failed));
-        let gone = record("pruned", 1, Status::Left);
-        table.put(gone.clone());
-        table.prune(gone.identity, Time(10));
+        table.insert(record("alive", 1, Status::Alive));
+        table.insert(record("failed", 1, Status::Failed));
+        let pruned = record("pruned", 1, Status::Left);
+        table.insert(pruned.clone());
+        table.prune(pruned.identity, Time(10));
         assert!(table.tombstone("pruned").is_some());
         table.reap(Time(9));
         assert_eq!(table.len(), 2);

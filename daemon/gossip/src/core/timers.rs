@@ -8,7 +8,7 @@ use crate::identity::Identity;
 
 /// The kind of a timer.
 #[derive(Debug)]
-pub enum Due {
+pub enum TimerKind {
     /// A foca timer.
     Foca(foca::Timer<Identity>),
     /// Compare lists with another member.
@@ -21,10 +21,10 @@ pub enum Due {
 
 #[derive(Debug)]
 struct Timer {
-    at: Duration,
+    deadline: Duration,
     /// Breaks ties in insertion order.
     sequence: u64,
-    due: Due,
+    kind: TimerKind,
 }
 
 impl PartialEq for Timer {
@@ -40,7 +40,7 @@ impl PartialOrd for Timer {
 }
 impl Ord for Timer {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.at, self.sequence).cmp(&(other.at, other.sequence))
+        (self.deadline, self.sequence).cmp(&(other.deadline, other.sequence))
     }
 }
 
@@ -52,27 +52,27 @@ pub struct Timers {
 }
 
 impl Timers {
-    pub fn push(&mut self, at: Duration, due: Due) {
+    pub fn push(&mut self, deadline: Duration, kind: TimerKind) {
         self.sequence += 1;
-        self.heap.push(Reverse(Timer { at, sequence: self.sequence, due }));
+        self.heap.push(Reverse(Timer { deadline, sequence: self.sequence, kind }));
     }
     /// The deadline of the earliest timer.
-    pub fn next(&self) -> Option<Duration> {
-        self.heap.peek().map(|Reverse(timer)| timer.at)
+    pub fn next_deadline(&self) -> Option<Duration> {
+        self.heap.peek().map(|Reverse(timer)| timer.deadline)
     }
     /// Removes and returns the earliest timer if it has expired.
-    pub fn pop(&mut self, now: Duration) -> Option<Due> {
-        if self.next()? > now {
+    pub fn pop_expired(&mut self, now: Duration) -> Option<TimerKind> {
+        if self.next_deadline()? > now {
             return None;
         }
-        self.heap.pop().map(|Reverse(timer)| timer.due)
+        self.heap.pop().map(|Reverse(timer)| timer.kind)
     }
     /// Extends every suspicion by `lag`, because this process was stalled and could not receive refutations.
     pub fn postpone_suspicions(&mut self, lag: Duration) {
         let mut timers = std::mem::take(&mut self.heap).into_vec();
         for Reverse(timer) in &mut timers {
-            if matches!(timer.due, Due::Foca(foca::Timer::ChangeSuspectToDown { .. })) {
-                timer.at += lag;
+            if matches!(timer.kind, TimerKind::Foca(foca::Timer::ChangeSuspectToDown { .. })) {
+                timer.deadline += lag;
             }
         }
         self.heap = timers.into();
@@ -84,19 +84,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_comes_first_and_suspicions_can_wait_longer() {
+    fn timers_fire_in_order_and_suspicions_can_be_postponed() {
         let mut timers = Timers::default();
         let second = Duration::from_secs(1);
-        timers.push(3 * second, Due::Housekeeping);
-        timers.push(second, Due::Sync);
+        timers.push(3 * second, TimerKind::Housekeeping);
+        timers.push(second, TimerKind::Sync);
         let member_id = Identity { name: "a".into(), address: "127.0.0.1:1".parse().unwrap(), generation: 1 };
         let suspicion = foca::Timer::ChangeSuspectToDown { member_id, incarnation: 0, token: 0 };
-        timers.push(2 * second, Due::Foca(suspicion));
-        assert_eq!(timers.next(), Some(second));
-        assert!(timers.pop(Duration::ZERO).is_none());
+        timers.push(2 * second, TimerKind::Foca(suspicion));
+        assert_eq!(timers.next_deadline(), Some(second));
+        assert!(timers.pop_expired(Duration::ZERO).is_none());
         timers.postpone_suspicions(5 * second);
-        assert!(matches!(timers.pop(9 * second), Some(Due::Sync)));
-        assert!(matches!(timers.pop(9 * second), Some(Due::Housekeeping)));
-        assert_eq!(timers.next(), Some(7 * second));
+        assert!(matches!(timers.pop_expired(9 * second), Some(TimerKind::Sync)));
+        assert!(matches!(timers.pop_expired(9 * second), Some(TimerKind::Housekeeping)));
+        assert_eq!(timers.next_deadline(), Some(7 * second));
     }
 }

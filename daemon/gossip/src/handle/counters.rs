@@ -24,13 +24,13 @@ fn increment(counter: &AtomicU64) {
 }
 
 impl Counters {
-    pub fn received(&self) {
+    pub fn record_received(&self) {
         increment(&self.received);
     }
-    pub fn sent(&self) {
+    pub fn record_sent(&self) {
         increment(&self.sent);
     }
-    pub fn decrypt_error(&self, reason: DecryptError) {
+    pub fn record_decrypt_error(&self, reason: DecryptError) {
         increment(match reason {
             DecryptError::Foreign => &self.foreign,
             DecryptError::WrongKey => &self.wrong_key,
@@ -38,13 +38,13 @@ impl Counters {
             DecryptError::Encrypted => &self.encrypted,
         });
     }
-    pub fn oversized(&self) {
+    pub fn record_oversized(&self) {
         increment(&self.oversized);
     }
-    pub fn malformed(&self) {
+    pub fn record_malformed(&self) {
         increment(&self.malformed);
     }
-    pub fn overload(&self) {
+    pub fn record_overload(&self) {
         increment(&self.overload);
     }
 

@@ -21,22 +21,22 @@ pub const MAX_REQUESTS: usize = 4;
 pub async fn exchange(
     shared: &PoolState,
     to: SocketAddr,
-    why: ExchangeReason,
+    reason: ExchangeReason,
     request: Request,
 ) -> Result<ExchangeOutcome, JoinError> {
-    with_timeout(shared.timing.exchange, to, async {
+    with_timeout(shared.timing.exchange_timeout, to, async {
         let mut session = connect(shared, to).await?;
         let mut request = request;
         for _ in 0..MAX_REQUESTS {
             let response_bytes = send_request(shared, &mut session, to, &request).await?;
             let _guard = shared.decode_lock.lock().await;
-            let response: Response = decode(&response_bytes).ok_or(JoinError::Foreign { address: to })?;
+            let response: Response = decode(&response_bytes).ok_or(JoinError::ProtocolMismatch { address: to })?;
             match shared
-                .with_core(move |core, now| core.handle_response(now, why, response))
+                .with_core(move |core, now| core.handle_response(now, reason, response))
                 .await
                 .ok_or(JoinError::Stopped)?
             {
-                ExchangeOutcome::Ask(next) => request = next,
+                ExchangeOutcome::FollowUp(next) => request = next,
                 outcome => return Ok(outcome),
             }
         }
@@ -47,22 +47,22 @@ pub async fn exchange(
 
 /// Sends one request and returns the response without involving the core.
 pub async fn request_once(shared: &PoolState, to: SocketAddr, request: &Request) -> Result<Response, JoinError> {
-    with_timeout(shared.timing.exchange, to, async {
+    with_timeout(shared.timing.exchange_timeout, to, async {
         let response_bytes = send_request(shared, &mut connect(shared, to).await?, to, request).await?;
-        decode(&response_bytes).ok_or(JoinError::Foreign { address: to })
+        decode(&response_bytes).ok_or(JoinError::ProtocolMismatch { address: to })
     })
     .await
 }
 
 async fn with_timeout<T>(
-    limit: Duration,
+    duration: Duration,
     address: SocketAddr,
     work: impl Future<Output = Result<T, JoinError>>,
 ) -> Result<T, JoinError> {
-    match timeout(limit, work).await {
+    match timeout(duration, work).await {
         Ok(result) => result,
         Err(_) => {
-            Err(JoinError::Unreachable { address, reason: format!("no response within {} s", limit.as_secs_f64()) })
+            Err(JoinError::Unreachable { address, reason: format!("no response within {} s", duration.as_secs_f64()) })
         }
     }
 }
@@ -72,11 +72,14 @@ async fn connect(shared: &PoolState, to: SocketAddr) -> Result<Session<TcpStream
     // The messages are small, so Nagle's algorithm would only add latency.
     let _ = stream.set_nodelay(true);
     Session::dial(stream, shared.keyring.clone()).await.map_err(|error| {
-        if let StreamError::DecryptError(why) = &error {
-            shared.counters.decrypt_error(*why);
+        if let StreamError::Decrypt(reason) = &error {
+            shared.counters.record_decrypt_error(*reason);
         }
         let error = join_error(to, error);
-        if matches!(error, JoinError::OtherKey { .. } | JoinError::KeyWanted { .. } | JoinError::NoKeyThere { .. }) {
+        if matches!(
+            error,
+            JoinError::KeyMismatch { .. } | JoinError::EncryptionRequired { .. } | JoinError::PeerUnencrypted { .. }
+        ) {
             shared.warn_key_mismatch(format_args!("gossip failed: {error}"));
         }
         error
@@ -90,9 +93,9 @@ async fn send_request(
     to: SocketAddr,
     request: &Request,
 ) -> Result<Vec<u8>, JoinError> {
-    let bytes = encode(request).ok_or(JoinError::Foreign { address: to })?;
+    let bytes = encode(request).ok_or(JoinError::ProtocolMismatch { address: to })?;
     session.send(&bytes).await.map_err(|error| join_error(to, error))?;
-    session.receive(shared.timing.max_message()).await.map_err(|error| join_error(to, error))
+    session.receive(shared.timing.max_message_bytes()).await.map_err(|error| join_error(to, error))
 }
 
 fn join_error(address: SocketAddr, error: StreamError) -> JoinError {
@@ -102,17 +105,17 @@ fn join_error(address: SocketAddr, error: StreamError) -> JoinError {
             JoinError::Unreachable { address, reason }
         }
         StreamError::Io(error) => JoinError::Unreachable { address, reason: nomadd_text::error_chain(&error) },
-        StreamError::RejectReason(RejectReason::UnknownKey) | StreamError::DecryptError(DecryptError::WrongKey) => {
-            JoinError::OtherKey { address }
+        StreamError::Rejected(RejectReason::UnknownKey) | StreamError::Decrypt(DecryptError::WrongKey) => {
+            JoinError::KeyMismatch { address }
         }
-        StreamError::RejectReason(RejectReason::KeyWanted) | StreamError::DecryptError(DecryptError::Encrypted) => {
-            JoinError::KeyWanted { address }
+        StreamError::Rejected(RejectReason::KeyRequired) | StreamError::Decrypt(DecryptError::Encrypted) => {
+            JoinError::EncryptionRequired { address }
         }
-        StreamError::RejectReason(RejectReason::NoKey) | StreamError::DecryptError(DecryptError::Unencrypted) => {
-            JoinError::NoKeyThere { address }
+        StreamError::Rejected(RejectReason::NoKey) | StreamError::Decrypt(DecryptError::Unencrypted) => {
+            JoinError::PeerUnencrypted { address }
         }
-        StreamError::RejectReason(RejectReason::Version)
-        | StreamError::DecryptError(DecryptError::Foreign)
-        | StreamError::TooLarge => JoinError::Foreign { address },
+        StreamError::Rejected(RejectReason::VersionMismatch)
+        | StreamError::Decrypt(DecryptError::Foreign)
+        | StreamError::TooLarge => JoinError::ProtocolMismatch { address },
     }
 }

@@ -12,10 +12,10 @@ use tokio::net::UdpSocket;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Completion, LoopCommand, PoolState, View, dial, persist};
-use crate::core::{Action, Core, ExchangeOutcome, MAX_PACKET, Now};
+use super::{Completion, LoopCommand, MemberView, PoolState, dial, persist};
+use crate::core::{Action, Core, ExchangeOutcome, MAX_PACKET_BYTES, Now};
 use crate::member::Status;
-use crate::seal::{DATAGRAM, open, seal};
+use crate::seal::{DATAGRAM_AAD, open, seal};
 
 /// The maximum number of concurrent background exchanges.
 const MAX_EXCHANGES: usize = 16;
@@ -26,7 +26,7 @@ const PERSIST_DELAY: Duration = Duration::from_secs(2);
 /// The minimum interval between publications of a large member list.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 /// Lists up to this length are published on every change.
-const SMALL_POOL: usize = 100;
+const MAX_SMALL_POOL_SIZE: usize = 100;
 
 /// The state owned by the event loop.
 pub struct EventLoop {
@@ -41,15 +41,15 @@ impl EventLoop {
     /// Runs until it is cancelled.
     pub async fn run(mut self) {
         let exchanges = Arc::new(Semaphore::new(MAX_EXCHANGES));
-        let mut buffer = vec![0; 2 * MAX_PACKET];
+        let mut buffer = vec![0; 2 * MAX_PACKET_BYTES];
         let (mut published, mut published_at) = (0, self.started_at);
-        let mut persister = PeerPersister { revision: 0, due: None };
+        let mut persister = PeerPersister { revision: 0, deadline: None };
         let mut completion: Option<Completion> = None;
         loop {
             let revision = self.core.table().revision();
-            let mut wake_at = self.core.next().map_or_else(far_future, |at| self.started_at + at);
+            let mut wake_at = self.core.next_deadline().map_or_else(far_future, |at| self.started_at + at);
             if revision != published {
-                if self.core.table().len() <= SMALL_POOL || published_at.elapsed() >= PUBLISH_INTERVAL {
+                if self.core.table().len() <= MAX_SMALL_POOL_SIZE || published_at.elapsed() >= PUBLISH_INTERVAL {
                     (published, published_at) = (revision, Instant::now());
                     self.publish(revision);
                 } else {
@@ -61,7 +61,7 @@ impl EventLoop {
             }
             wake_at = wake_at.min(persister.poll_due(&self, revision).unwrap_or_else(far_future));
             tokio::select! {
-                received = self.socket.recv_from(&mut buffer) => self.received(received, &mut buffer),
+                received = self.socket.recv_from(&mut buffer) => self.handle_received(received, &mut buffer),
                 command = self.commands.recv() => match command {
                     Some(command) => {
                         let now = self.now();
@@ -77,16 +77,16 @@ impl EventLoop {
                 }
             }
             self.perform_actions(&exchanges);
-            *self.shared.counts.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
+            *self.shared.core_stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
                 (self.core.dropped(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
         }
     }
 
     fn now(&self) -> Now {
-        Now { at: self.started_at.elapsed(), wall: self.shared.runtime.clock.now() }
+        Now { monotonic: self.started_at.elapsed(), wall: self.shared.runtime.clock.now() }
     }
 
-    fn received(&mut self, received: io::Result<(usize, SocketAddr)>, buffer: &mut [u8]) {
+    fn handle_received(&mut self, received: io::Result<(usize, SocketAddr)>, buffer: &mut [u8]) {
         match received {
             Ok((length, _)) => {
                 self.handle_datagram(buffer.get(..length).unwrap_or_default());
@@ -104,29 +104,29 @@ impl EventLoop {
     }
 
     fn handle_datagram(&mut self, packet: &[u8]) {
-        self.shared.counters.received();
-        if packet.len() > MAX_PACKET {
-            return self.shared.counters.oversized();
+        self.shared.counters.record_received();
+        if packet.len() > MAX_PACKET_BYTES {
+            return self.shared.counters.record_oversized();
         }
-        match open(self.shared.keyring.as_ref(), DATAGRAM, packet) {
+        match open(self.shared.keyring.as_ref(), DATAGRAM_AAD, packet) {
             Ok(packet) => {
                 let now = self.now();
-                self.core.packet(now, &packet);
+                self.core.handle_packet(now, &packet);
             }
-            Err(why) => self.shared.counters.decrypt_error(why),
+            Err(error) => self.shared.counters.record_decrypt_error(error),
         }
     }
 
     fn perform_actions(&mut self, exchanges: &Arc<Semaphore>) {
-        for action in self.core.actions() {
+        for action in self.core.take_actions() {
             match action {
                 Action::Send { to, packet } => {
-                    let sealed = seal(self.shared.keyring.as_ref(), DATAGRAM, &packet);
+                    let sealed = seal(self.shared.keyring.as_ref(), DATAGRAM_AAD, &packet);
                     match sealed.map(|packet| self.socket.try_send_to(&packet, to)) {
-                        Some(Ok(_)) => self.shared.counters.sent(),
+                        Some(Ok(_)) => self.shared.counters.record_sent(),
                         // A full send buffer counts as packet loss.
                         Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
-                            self.shared.counters.overload()
+                            self.shared.counters.record_overload()
                         }
                         Some(Err(error)) => tracing::debug!(%to, %error, "cannot send a gossip packet"),
                         None => tracing::warn!(
@@ -134,20 +134,20 @@ impl EventLoop {
                         ),
                     }
                 }
-                Action::Exchange { to, why, request } => {
+                Action::Exchange { to, reason, request } => {
                     let Ok(permit) = Arc::clone(exchanges).try_acquire_owned() else {
-                        self.shared.counters.overload();
+                        self.shared.counters.record_overload();
                         continue;
                     };
                     let shared = Arc::clone(&self.shared);
                     self.shared.spawn(async move {
                         let _permit = permit;
-                        match dial::exchange(&shared, to, why, request).await {
+                        match dial::exchange(&shared, to, reason, request).await {
                             Ok(ExchangeOutcome::Done) => {}
-                            Ok(answer) => {
-                                tracing::debug!(%to, ?why, ?answer, "a member list exchange was not completed")
+                            Ok(outcome) => {
+                                tracing::debug!(%to, ?reason, ?outcome, "a member list exchange was not completed")
                             }
-                            Err(error) => tracing::debug!(%to, ?why, %error, "cannot reach a member"),
+                            Err(error) => tracing::debug!(%to, ?reason, %error, "cannot reach a member"),
                         }
                     });
                 }
@@ -175,7 +175,7 @@ impl EventLoop {
         }
         let name = &self.core.identity().name;
         let local = members.iter().position(|member| member.name == *name).unwrap_or_default();
-        self.shared.view.store(Arc::new(View { members, counts, local }));
+        self.shared.view.store(Arc::new(MemberView { members, counts, local }));
         self.shared.changes.send_replace(revision);
     }
 }
@@ -187,22 +187,27 @@ fn far_future() -> Instant {
 /// Writes the peers file shortly after the member list changes.
 struct PeerPersister {
     revision: u64,
-    due: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl PeerPersister {
     fn poll_due(&mut self, event_loop: &EventLoop, revision: u64) -> Option<Instant> {
         let directory = event_loop.shared.directory.clone()?;
-        if self.revision != revision && self.due.is_none() {
-            self.due = Some(Instant::now() + PERSIST_DELAY);
+        if self.revision != revision && self.deadline.is_none() {
+            self.deadline = Some(Instant::now() + PERSIST_DELAY);
         }
-        let due = self.due?;
-        if due > Instant::now() || event_loop.core.has_left() {
-            return Some(due).filter(|_| !event_loop.core.has_left());
+        let deadline = self.deadline?;
+        if deadline > Instant::now() || event_loop.core.has_left() {
+            return Some(deadline).filter(|_| !event_loop.core.has_left());
         }
-        (self.revision, self.due) = (revision, None);
-        let peers: Vec<_> =
-            event_loop.core.present().into_iter().take(persist::MAX_PEERS).map(|identity| identity.address).collect();
+        (self.revision, self.deadline) = (revision, None);
+        let peers: Vec<_> = event_loop
+            .core
+            .present_members()
+            .into_iter()
+            .take(persist::MAX_PEERS)
+            .map(|identity| identity.address)
+            .collect();
         // If all other members have failed, keep the old file: those are still the peers to try.
         if !peers.is_empty() {
             let shared = Arc::clone(&event_loop.shared);

@@ -20,13 +20,13 @@ const MAX_ADDRESSES: usize = 16;
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Resolves and joins each target.
-pub async fn join(shared: &Arc<PoolState>, texts: &[String]) -> JoinReport {
+pub async fn join(shared: &Arc<PoolState>, targets: &[String]) -> JoinReport {
     let mut report = JoinReport::default();
-    for text in texts {
-        let addresses = match resolve(text, shared.advertise.port()).await {
+    for target in targets {
+        let addresses = match resolve(target, shared.advertise.port()).await {
             Ok(addresses) => addresses,
             Err(error) => {
-                report.errors.push((text.clone(), error));
+                report.errors.push((target.clone(), error));
                 continue;
             }
         };
@@ -35,7 +35,7 @@ pub async fn join(shared: &Arc<PoolState>, texts: &[String]) -> JoinReport {
             match join_address(shared, address).await {
                 Ok(count) => {
                     joined += count;
-                    report.own |= count == 0;
+                    report.includes_local |= count == 0;
                 }
                 Err(error) => last_error = Some(error),
             }
@@ -43,7 +43,7 @@ pub async fn join(shared: &Arc<PoolState>, texts: &[String]) -> JoinReport {
         report.joined += joined;
         // A name with several addresses succeeds if any of them does.
         if let Some(error) = last_error.filter(|_| joined == 0) {
-            report.errors.push((text.clone(), error));
+            report.errors.push((target.clone(), error));
         }
     }
     report
@@ -54,17 +54,18 @@ async fn join_address(shared: &Arc<PoolState>, address: SocketAddr) -> Result<us
     if address == shared.advertise {
         return Ok(0);
     }
-    let (left, request) = shared.with_core(|core, _| (core.has_left(), core.join())).await.ok_or(JoinError::Stopped)?;
-    if left {
+    let (has_left, request) =
+        shared.with_core(|core, _| (core.has_left(), core.join_request())).await.ok_or(JoinError::Stopped)?;
+    if has_left {
         return Err(JoinError::Stopped);
     }
     match dial::exchange(shared, address, ExchangeReason::Join, request).await? {
-        ExchangeOutcome::Done | ExchangeOutcome::Ask(_) => Ok(1),
-        ExchangeOutcome::Own => Ok(0),
+        ExchangeOutcome::Done | ExchangeOutcome::FollowUp(_) => Ok(1),
+        ExchangeOutcome::PeerIsSelf => Ok(0),
         ExchangeOutcome::Conflict { holder } => {
-            Err(JoinError::Conflict { name: shared.name.clone(), holder, own: shared.advertise })
+            Err(JoinError::Conflict { name: shared.name.clone(), holder, local_address: shared.advertise })
         }
-        ExchangeOutcome::Refused(reason) => Err(JoinError::Refused { address, reason }),
+        ExchangeOutcome::Rejected(reason) => Err(JoinError::Rejected { address, reason }),
     }
 }
 
@@ -88,7 +89,7 @@ pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
             }
         }
         backoff.sleep().await;
-        if shared.with_core(|core, _| !core.present().is_empty()).await != Some(false) {
+        if shared.with_core(|core, _| !core.present_members().is_empty()).await != Some(false) {
             return;
         }
     }
@@ -97,13 +98,13 @@ pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
 /// The addresses of `HOST`, `HOST:PORT`, `IP`, `IP:PORT` or `[IPv6]:PORT`.
 async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
     // The rest of the text may contain cloud credentials, which must reach neither a name server nor an error.
-    if let Some(provider) = text.split_whitespace().find(|word| word.starts_with("provider=")) {
+    if let Some(provider) = text.split_whitespace().find(|token| token.starts_with("provider=")) {
         let reason = "cloud auto-join is not supported; list the servers' addresses".to_owned();
         return Err(JoinError::Resolve { text: provider.to_owned(), reason });
     }
     let resolve_error = |reason: &str| JoinError::Resolve { text: text.to_owned(), reason: reason.to_owned() };
     let (host, port) =
-        parse(text, port).ok_or_else(|| resolve_error("it is neither HOST, HOST:PORT nor an IP address"))?;
+        parse_host_port(text, port).ok_or_else(|| resolve_error("it is neither HOST, HOST:PORT nor an IP address"))?;
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
@@ -117,7 +118,7 @@ async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
     if addresses.is_empty() { Err(resolve_error("the name has no address")) } else { Ok(addresses) }
 }
 
-fn parse(text: &str, port: u16) -> Option<(&str, u16)> {
+fn parse_host_port(text: &str, port: u16) -> Option<(&str, u16)> {
     let text = text.trim();
     if let Some(rest) = text.strip_prefix('[') {
         let (host, after) = rest.split_once(']')?;
@@ -129,7 +130,7 @@ fn parse(text: &str, port: u16) -> Option<(&str, u16)> {
     match text.split_once(':') {
         None => (!text.is_empty()).then_some((text, port)),
         Some((_, rest)) if rest.contains(':') => Some((text, port)),
-        Some((host, given)) => (!host.is_empty()).then_some((host, given.parse().ok()?)),
+        Some((host, explicit_port)) => (!host.is_empty()).then_some((host, explicit_port.parse().ok()?)),
     }
 }
 
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_write_an_address_is_read() {
+    fn parses_every_address_form() {
         for (text, expected) in [
             ("10.0.0.1", Some(("10.0.0.1", 4648))),
             ("10.0.0.1:7", Some(("10.0.0.1", 7))),
@@ -154,12 +155,12 @@ mod tests {
             ("[::1", None),
             ("[::1]7", None),
         ] {
-            assert_eq!(parse(text, 4648), expected, "{text:?}");
+            assert_eq!(parse_host_port(text, 4648), expected, "{text:?}");
         }
     }
 
     #[tokio::test]
-    async fn names_resolve_and_unknown_ones_are_named() {
+    async fn resolves_names_and_reports_unresolvable_ones() {
         let found = resolve("localhost:7", 4648).await.unwrap();
         assert!(found.iter().all(|address| address.ip().is_loopback() && address.port() == 7));
         let error = resolve("no such host", 4648).await.unwrap_err();

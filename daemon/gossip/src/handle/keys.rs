@@ -24,33 +24,35 @@ pub async fn run_on_all_members(
     operation: KeyOperation,
 ) -> Result<KeyringReport, KeyringError> {
     let keyring = shared.keyring.clone().ok_or(KeyringError::NoKeyring)?;
-    check(&keyring, &operation)?;
-    let (from, others) =
-        shared.with_core(|core, _| (core.identity().clone(), core.present())).await.ok_or(KeyringError::Stopped)?;
+    validate(&keyring, &operation)?;
+    let (sender, peers) = shared
+        .with_core(|core, _| (core.identity().clone(), core.present_members()))
+        .await
+        .ok_or(KeyringError::Stopped)?;
     if let KeyOperation::Use { key } = &operation {
         let key = GossipKey::from_base64(&key.0)?;
-        for (other, result) in send_to_members(shared, &from, others.clone(), &KeyOperation::List {}).await {
+        for (peer, result) in send_to_members(shared, &sender, peers.clone(), &KeyOperation::List {}).await {
             if let Some(reason) = missing_key_reason(&key, result) {
-                return Err(KeyringError::CutOff { member: other.name, reason });
+                return Err(KeyringError::WouldIsolateMember { member: peer.name, reason });
             }
         }
     }
-    let mut report = KeyringReport { nodes: others.len() + 1, ..KeyringReport::default() };
+    let mut report = KeyringReport { nodes: peers.len() + 1, ..KeyringReport::default() };
     // This member switches last, so that members that have not switched yet can decrypt all its requests.
     let apply_locally_last = matches!(operation, KeyOperation::Use { .. });
     if !apply_locally_last {
-        add_to_report(&mut report, &from, apply(shared, keyring.clone(), operation.clone()).await);
+        add_to_report(&mut report, &sender, apply(shared, keyring.clone(), operation.clone()).await);
     }
-    for (other, result) in send_to_members(shared, &from, others, &operation).await {
+    for (peer, result) in send_to_members(shared, &sender, peers, &operation).await {
         match result {
-            Ok(response) => add_to_report(&mut report, &other, response),
+            Ok(response) => add_to_report(&mut report, &peer, response),
             Err(error) => {
-                report.errors.insert(other.name, error.to_string());
+                report.errors.insert(peer.name, error.to_string());
             }
         }
     }
     if apply_locally_last {
-        add_to_report(&mut report, &from, apply(shared, keyring, operation).await);
+        add_to_report(&mut report, &sender, apply(shared, keyring, operation).await);
     }
     Ok(report)
 }
@@ -58,16 +60,16 @@ pub async fn run_on_all_members(
 /// Sends an operation to other members and collects their responses.
 async fn send_to_members(
     shared: &Arc<PoolState>,
-    from: &Identity,
-    others: Vec<Identity>,
+    sender: &Identity,
+    peers: Vec<Identity>,
     operation: &KeyOperation,
 ) -> Vec<(Identity, Result<Response, JoinError>)> {
-    futures_util::stream::iter(others)
-        .map(|other| {
-            let request = Request::Keyring { from: from.clone(), operation: operation.clone() };
+    futures_util::stream::iter(peers)
+        .map(|peer| {
+            let request = Request::Keyring { sender: sender.clone(), operation: operation.clone() };
             async move {
-                let result = dial::request_once(shared, other.address, &request).await;
-                (other, result)
+                let result = dial::request_once(shared, peer.address, &request).await;
+                (peer, result)
             }
         })
         .buffer_unordered(MAX_CONCURRENT)
@@ -85,14 +87,14 @@ fn missing_key_reason(key: &GossipKey, result: Result<Response, JoinError>) -> O
                 .any(|installed| installed == *key);
             (!has_key).then(|| "it does not have the key: install it first".to_owned())
         }
-        Ok(Response::Keyring { error: Some(reason), .. } | Response::Refused { reason }) => Some(reason),
+        Ok(Response::Keyring { error: Some(reason), .. } | Response::Rejected { reason }) => Some(reason),
         Ok(_) => Some("it sent an unexpected response".to_owned()),
         Err(error) => Some(error.to_string()),
     }
 }
 
 /// Handles a keyring request from another member.
-pub async fn handle_request(shared: &Arc<PoolState>, from: &Identity, operation: KeyOperation) -> Response {
+pub async fn handle_request(shared: &Arc<PoolState>, sender: &Identity, operation: KeyOperation) -> Response {
     let Some(keyring) = shared.keyring.clone() else {
         return Response::Keyring { keys: Vec::new(), error: Some(KeyringError::NoKeyring.to_string()) };
     };
@@ -101,19 +103,19 @@ pub async fn handle_request(shared: &Arc<PoolState>, from: &Identity, operation:
         return Response::Keyring { keys: Vec::new(), error: Some(error) };
     }
     if !matches!(operation, KeyOperation::List {}) {
-        let what = match operation {
+        let action = match operation {
             KeyOperation::List {} => "list",
             KeyOperation::Install { .. } => "install",
             KeyOperation::Use { .. } => "use",
             KeyOperation::Remove { .. } => "remove",
         };
-        tracing::info!(from = %from.name, what, "changing the gossip keyring");
+        tracing::info!(from = %sender.name, action, "changing the gossip keyring");
     }
     apply(shared, keyring, operation).await
 }
 
 /// Validates an operation locally before it is sent to other members.
-fn check(keyring: &Keyring, operation: &KeyOperation) -> Result<(), KeyringError> {
+fn validate(keyring: &Keyring, operation: &KeyOperation) -> Result<(), KeyringError> {
     let keys = keyring.keys();
     match operation {
         KeyOperation::List {} => {}
@@ -122,12 +124,12 @@ fn check(keyring: &Keyring, operation: &KeyOperation) -> Result<(), KeyringError
         }
         KeyOperation::Use { key } => {
             if !keys.contains(&GossipKey::from_base64(&key.0)?) {
-                return Err(KeyringError::Unknown);
+                return Err(KeyringError::UnknownKey);
             }
         }
         KeyOperation::Remove { key } => {
             if keys.first() == Some(&GossipKey::from_base64(&key.0)?) {
-                return Err(KeyringError::Primary);
+                return Err(KeyringError::RemovingPrimary);
             }
         }
     }
@@ -152,7 +154,7 @@ async fn apply(shared: &Arc<PoolState>, keyring: Keyring, operation: KeyOperatio
         let keys = keyring.keys().iter().map(WireKey::from).collect();
         Response::Keyring { keys, error: result.err().map(|error| nomadd_text::error_chain(&error)) }
     };
-    shared.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Refused { reason: error.to_string() })
+    shared.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Rejected { reason: error.to_string() })
 }
 
 fn add_to_report(report: &mut KeyringReport, member: &Identity, response: Response) {
@@ -169,7 +171,7 @@ fn add_to_report(report: &mut KeyringReport, member: &Identity, response: Respon
                 *report.keys.entry(key).or_default() += 1;
             }
         }
-        Response::Refused { reason } => {
+        Response::Rejected { reason } => {
             report.errors.insert(member.name.clone(), reason);
         }
         _ => {

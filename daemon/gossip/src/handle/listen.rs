@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dial::MAX_REQUESTS;
 use super::{PoolState, keys};
-use crate::hosts::{LOCATE, answer_locate};
+use crate::hosts::{LOCATE_MAGIC, respond_to_locate};
 use crate::seal::DecryptError;
 use crate::stream::{Session, StreamError};
 use crate::wire::{Request, Response, decode, encode};
@@ -30,24 +30,24 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
             }
         };
         let Ok(permit) = Arc::clone(&connection_slots).try_acquire_owned() else {
-            shared.counters.overload();
+            shared.counters.record_overload();
             continue;
         };
         let task_state = Arc::clone(&shared);
         shared.spawn(async move {
             let _permit = permit;
-            let limit = task_state.timing.exchange * 2;
-            match timeout(limit, serve_connection(&task_state, stream)).await {
-                Ok(Err(StreamError::DecryptError(why))) => {
-                    task_state.counters.decrypt_error(why);
-                    if why != DecryptError::Foreign {
+            let connection_timeout = task_state.timing.exchange_timeout * 2;
+            match timeout(connection_timeout, serve_connection(&task_state, stream)).await {
+                Ok(Err(StreamError::Decrypt(decrypt_error))) => {
+                    task_state.counters.record_decrypt_error(decrypt_error);
+                    if decrypt_error != DecryptError::Foreign {
                         task_state.warn_key_mismatch(format_args!(
-                            "rejected gossip from {}: {why}; all servers need the same `encrypt` key",
+                            "rejected gossip from {}: {decrypt_error}; all servers need the same `encrypt` key",
                             peer.ip().to_canonical()
                         ));
                     }
                 }
-                Ok(Err(StreamError::TooLarge)) => task_state.counters.oversized(),
+                Ok(Err(StreamError::TooLarge)) => task_state.counters.record_oversized(),
                 // Closed, broken and slow connections are not counted.
                 _ => {}
             }
@@ -59,32 +59,34 @@ async fn serve_connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<
     let _ = stream.set_nodelay(true);
     let introduction = shared.introduction.load_full();
     if !introduction.is_empty() {
-        let mut first = [0];
-        let Ok(peeked) = timeout(shared.timing.exchange / 2, stream.peek(&mut first)).await else { return Ok(()) };
-        if peeked? == 1 && first == [LOCATE] {
-            return Ok(answer_locate(stream, &introduction).await?);
+        let mut first_byte = [0];
+        let Ok(peeked) = timeout(shared.timing.exchange_timeout / 2, stream.peek(&mut first_byte)).await else {
+            return Ok(());
+        };
+        if peeked? == 1 && first_byte == [LOCATE_MAGIC] {
+            return Ok(respond_to_locate(stream, &introduction).await?);
         }
     }
     let handshake = Session::accept(stream, shared.keyring.clone());
     // An idle peer must not hold a connection slot.
-    let Ok(session) = timeout(shared.timing.exchange / 2, handshake).await else { return Ok(()) };
+    let Ok(session) = timeout(shared.timing.exchange_timeout / 2, handshake).await else { return Ok(()) };
     let mut session = session?;
     for _ in 0..MAX_REQUESTS {
-        let bytes = match session.receive(shared.timing.max_message()).await {
+        let bytes = match session.receive(shared.timing.max_message_bytes()).await {
             Ok(bytes) => bytes,
             Err(StreamError::Io(_)) => return Ok(()),
             Err(error) => return Err(error),
         };
         let guard = shared.decode_lock.lock().await;
         let response = match decode::<Request>(&bytes) {
-            Some(Request::Keyring { from, operation }) => keys::handle_request(shared, &from, operation).await,
+            Some(Request::Keyring { sender, operation }) => keys::handle_request(shared, &sender, operation).await,
             Some(request) => match shared.with_core(move |core, now| core.handle_request(now, request)).await {
                 Some(response) => response,
                 None => return Ok(()),
             },
             None => {
-                shared.counters.malformed();
-                Response::Refused { reason: "unknown request: do the two agents run different releases?".into() }
+                shared.counters.record_malformed();
+                Response::Rejected { reason: "unknown request: do the two agents run different releases?".into() }
             }
         };
         drop(guard);

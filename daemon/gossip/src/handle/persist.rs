@@ -38,7 +38,7 @@ pub fn persist_generation(directory: &Path, generation: u64) -> io::Result<()> {
 }
 
 /// Reads the persisted peer addresses.
-pub fn peers(directory: &Path) -> Vec<SocketAddr> {
+pub fn load_peers(directory: &Path) -> Vec<SocketAddr> {
     let peers: Vec<SocketAddr> =
         read(&directory.join("peers.json")).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     peers.into_iter().take(MAX_PEERS).collect()
@@ -74,11 +74,11 @@ mod tests {
     #[test]
     fn peers_round_trip_and_a_corrupt_file_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(peers(directory.path()).is_empty());
-        let known = ["127.0.0.1:1".parse().unwrap(), "[::1]:2".parse().unwrap()];
-        persist_peers(directory.path(), &known).unwrap();
-        assert_eq!(peers(directory.path()), known);
+        assert!(load_peers(directory.path()).is_empty());
+        let addresses = ["127.0.0.1:1".parse().unwrap(), "[::1]:2".parse().unwrap()];
+        persist_peers(directory.path(), &addresses).unwrap();
+        assert_eq!(load_peers(directory.path()), addresses);
         fs::write(directory.path().join("peers.json"), "{").unwrap();
-        assert!(peers(directory.path()).is_empty());
+        assert!(load_peers(directory.path()).is_empty());
     }
 }

@@ -15,11 +15,11 @@ use super::ServerRecord;
 use crate::wire::{decode, encode};
 
 /// The first byte of the request and of the response. Gossip frames start with a zero.
-pub(crate) const LOCATE: u8 = 0xd4;
+pub(crate) const LOCATE_MAGIC: u8 = 0xd4;
 /// The maximum number of servers in a response.
 const MAX_SERVERS: usize = 16;
 /// The maximum size of a response, in bytes.
-const MAX_ANSWER: u64 = 16 * 1024;
+const MAX_RESPONSE_SIZE: u64 = 16 * 1024;
 /// How long a member may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,7 +37,7 @@ impl Introduction {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        [vec![LOCATE], encode(self).unwrap_or_default()].concat()
+        [vec![LOCATE_MAGIC], encode(self).unwrap_or_default()].concat()
     }
 
     /// Whether the member knows no server.
@@ -47,7 +47,7 @@ impl Introduction {
 
     /// The RPC addresses of the region's servers whose records verify. A client that has never registered has no keys, and trusts
     /// the member that its operator named.
-    pub fn trusted(self, region: &str, verify_keys: &[Bytes]) -> Vec<String> {
+    pub fn trusted_addresses(self, region: &str, verify_keys: &[Bytes]) -> Vec<String> {
         let is_trusted =
             |record: &ServerRecord| record.region == region && (verify_keys.is_empty() || record.verify(verify_keys));
         self.servers.into_iter().take(MAX_SERVERS).filter(is_trusted).map(|record| record.rpc).collect()
@@ -58,18 +58,18 @@ impl Introduction {
 pub async fn locate(address: &str) -> io::Result<Introduction> {
     let request = async {
         let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(&[LOCATE]).await?;
+        stream.write_all(&[LOCATE_MAGIC]).await?;
         stream.shutdown().await?;
-        let mut answer = Vec::new();
-        stream.take(MAX_ANSWER).read_to_end(&mut answer).await?;
-        let introduction = answer.strip_prefix(&[LOCATE]).and_then(decode);
+        let mut response = Vec::new();
+        stream.take(MAX_RESPONSE_SIZE).read_to_end(&mut response).await?;
+        let introduction = response.strip_prefix(&[LOCATE_MAGIC]).and_then(decode);
         introduction.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "this is not an agent's gossip port"))
     };
     tokio::time::timeout(TIMEOUT, request).await?
 }
 
 /// Responds to a locate request whose byte is waiting in `stream`.
-pub(crate) async fn answer(mut stream: TcpStream, introduction: &[u8]) -> io::Result<()> {
+pub(crate) async fn respond(mut stream: TcpStream, introduction: &[u8]) -> io::Result<()> {
     // Closing a socket with unread data would reset the connection and lose the response.
     stream.read_u8().await?;
     stream.write_all(introduction).await?;

@@ -77,13 +77,16 @@ pub struct Probe {
 
 /// The result of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sighting {
+pub enum ProbeResult {
     /// The host accepted the connection.
-    Answers,
+    #[serde(rename = "Answers")]
+    Accepted,
     /// The host refused it, so it is up.
-    Refuses,
+    #[serde(rename = "Refuses")]
+    Refused,
     /// The host did not respond.
-    Silent,
+    #[serde(rename = "Silent")]
+    NoResponse,
 }
 
 /// A witness's response to `Push::Probe`.
@@ -94,7 +97,8 @@ pub struct WitnessReport {
     /// The probe's ID.
     pub id: u64,
     /// `None` when the witness could not make the attempt.
-    pub sighting: Option<Sighting>,
+    #[serde(rename = "sighting")]
+    pub result: Option<ProbeResult>,
 }
 
 /// Asks a server to have its nodes probe a host.
@@ -114,5 +118,6 @@ pub struct Observation {
     /// The witness.
     pub witness: NodeId,
     /// The result of its probe.
-    pub sighting: Sighting,
+    #[serde(rename = "sighting")]
+    pub result: ProbeResult,
 }

@@ -40,7 +40,7 @@ fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostPool {
         server_id: is_server.then(|| name.to_owned()),
         node_id: (!is_server).then(|| name.to_owned()),
     };
-    HostPool::new(local, sockets, advertise, Timing::quick(), Runtime::real(1))
+    HostPool::new(local, sockets, advertise, Timing::for_tests(), Runtime::real(1))
 }
 
 async fn host(name: &str) -> HostPool {
@@ -62,17 +62,17 @@ fn roles(pool: &HostPool) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn only_a_record_signed_with_a_root_key_makes_a_member_a_server() {
+async fn server_role_requires_a_record_signed_with_a_root_key() {
     let keys = [server_key(7)];
-    let [server, client, self_signed, copying] =
+    let [server, client, self_signed, impersonator] =
         [host("server").await, host("client").await, host("self-signed").await, host("copying").await];
     let genuine = record(&server, &root_key(1));
     server.apply(credentials(&keys, genuine.clone())).await.unwrap();
     client.apply(credentials(&keys, None)).await.unwrap();
     self_signed.apply(credentials(&keys, record(&self_signed, &root_key(2)))).await.unwrap();
     let copy = ServerRecord { member: "copying".to_owned(), ..genuine.clone().unwrap() };
-    copying.apply(credentials(&keys, Some(copy))).await.unwrap();
-    for member in [&self_signed, &copying, &client] {
+    impersonator.apply(credentials(&keys, Some(copy))).await.unwrap();
+    for member in [&self_signed, &impersonator, &client] {
         wait_until(async || member.join(&[server.address()]).await).await;
     }
     wait_until(async || roles(&client) == ["copying client", "self-signed client", "server server"]).await;
@@ -80,14 +80,15 @@ async fn only_a_record_signed_with_a_root_key_makes_a_member_a_server() {
 
     // A new client needs no key to locate servers, and a registered client rejects records that no root key signed.
     let verify_keys = client.credentials().verify_keys;
-    let ask = async |pool: &HostPool| locate(&pool.address().to_string()).await.unwrap();
-    wait_until(async || ask(&client).await.trusted("global", &[]) == ["server:4647"]).await;
-    wait_until(async || ask(&self_signed).await.trusted("global", &verify_keys) == ["server:4647"]).await;
-    assert_eq!(ask(&client).await.trusted("other-region", &[]), [""; 0]);
+    let locate_via = async |pool: &HostPool| locate(&pool.address().to_string()).await.unwrap();
+    wait_until(async || locate_via(&client).await.trusted_addresses("global", &[]) == ["server:4647"]).await;
+    wait_until(async || locate_via(&self_signed).await.trusted_addresses("global", &verify_keys) == ["server:4647"])
+        .await;
+    assert_eq!(locate_via(&client).await.trusted_addresses("other-region", &[]), [""; 0]);
 }
 
 #[tokio::test]
-async fn the_pool_follows_the_servers_keys_and_no_member_can_change_them() {
+async fn pool_keys_derive_from_server_keys_and_members_cannot_change_them() {
     let (first, second) = (host("first").await, host("second").await);
     assert_ne!(server_key(7).for_host_pool(), server_key(7));
     first.apply(credentials(&[server_key(7)], None)).await.unwrap();
@@ -104,9 +105,9 @@ async fn the_pool_follows_the_servers_keys_and_no_member_can_change_them() {
 }
 
 #[tokio::test]
-async fn a_host_that_cannot_be_reached_at_its_address_stays_out() {
+async fn host_unreachable_at_its_advertised_address_does_not_join() {
     let member = host("member").await;
-    let ((sockets, _), (_unanswered, advertised)) = (bind_sockets().await, bind_sockets().await);
+    let ((sockets, _), (_idle_sockets, advertised)) = (bind_sockets().await, bind_sockets().await);
     let behind_nat = host_on("behind-nat", sockets, advertised);
     for pool in [&member, &behind_nat] {
         pool.apply(credentials(&[], None)).await.unwrap();

@@ -13,7 +13,7 @@ use nomadd_model::{NodeId, Time};
 use super::LocalHost;
 use crate::Timing;
 use crate::codec::Codec;
-use crate::core::{Action, Core, ENVELOPE, ExchangeReason, Now};
+use crate::core::{Action, Core, ENVELOPE_BYTES, ExchangeReason, Now};
 use crate::identity::Identity;
 use crate::seal::OVERHEAD;
 use crate::wire::{Entry, Request, Response, State, encode};
@@ -24,28 +24,28 @@ const UDP_HEADERS: usize = 28;
 const TCP_EXCHANGE: usize = 12 * 52 + 2 * (20 + OVERHEAD) + 2 * (5 + OVERHEAD);
 /// The time for the member's own announcements to end.
 const WARM_UP: Duration = Duration::from_secs(120);
-const MEASURED: Duration = Duration::from_secs(600);
+const MEASUREMENT_PERIOD: Duration = Duration::from_secs(600);
 
 /// The bytes per second, sent and received, of an idle client among `members` hosts with encryption on. `None` if the member did
 /// not keep all others as alive, in which case it was not idle.
 pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
-    let now = |at| Now { at, wall: Time(1_700_000_000_000_000_000) };
+    let now = |monotonic| Now { monotonic, wall: Time(1_700_000_000_000_000_000) };
     let local = entry(0);
-    let mut core = Core::new(local.identity, local.tags, Timing::hosts(), 1, now(Duration::ZERO));
+    let mut core = Core::new(local.identity, local.tags, Timing::for_host_pool(), 1, now(Duration::ZERO));
     core.handle_response(
         now(Duration::ZERO),
         ExchangeReason::Join,
         Response::Entries { entries: (1..members).map(entry).collect() },
     );
     let (mut bytes, mut count) = (0, 0_u64);
-    while let Some(at) = core.next().filter(|at| *at < WARM_UP + MEASURED) {
-        core.tick(now(at));
-        for action in core.actions() {
+    while let Some(monotonic) = core.next_deadline().filter(|monotonic| *monotonic < WARM_UP + MEASUREMENT_PERIOD) {
+        core.tick(now(monotonic));
+        for action in core.take_actions() {
             let size = match action {
                 Action::Send { packet, .. } => {
                     count += 1;
                     let reply = acknowledge(&packet, count);
-                    reply.iter().for_each(|reply| core.packet(now(at), reply));
+                    reply.iter().for_each(|reply| core.handle_packet(now(monotonic), reply));
                     [Some(packet), reply].iter().flatten().map(|packet| packet.len() + OVERHEAD + UDP_HEADERS).sum()
                 }
                 Action::Exchange { request: request @ Request::Digest { .. }, .. } => {
@@ -55,10 +55,10 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
                 Action::Exchange { .. } => return None,
                 Action::PersistGeneration { .. } | Action::Warn(_) => 0,
             };
-            bytes += if at >= WARM_UP { 2 * size } else { 0 };
+            bytes += if monotonic >= WARM_UP { 2 * size } else { 0 };
         }
     }
-    (core.present().len() + 1 == members as usize).then(|| bytes as f64 / MEASURED.as_secs_f64())
+    (core.present_members().len() + 1 == members as usize).then(|| bytes as f64 / MEASUREMENT_PERIOD.as_secs_f64())
 }
 
 fn entry(number: u32) -> Entry {
@@ -79,7 +79,8 @@ fn entry(number: u32) -> Entry {
 /// The acknowledgement of a ping.
 fn acknowledge(packet: &[u8], count: u64) -> Option<Vec<u8>> {
     let mut codec = Codec::default();
-    let Header { src, dst, message: Message::Ping(number), .. } = codec.decode_header(packet.get(ENVELOPE..)?).ok()?
+    let Header { src, dst, message: Message::Ping(number), .. } =
+        codec.decode_header(packet.get(ENVELOPE_BYTES..)?).ok()?
     else {
         return None;
     };

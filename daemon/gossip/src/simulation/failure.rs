@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{World, name};
+use super::{Simulation, name};
 use crate::member::Status;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -13,35 +13,35 @@ fn rounds() -> u64 {
 }
 
 fn time_to_detect_failure(seed: u64, members: usize, loss: f64) -> Duration {
-    let mut world = World::joined(seed, members);
-    world.loss = loss;
-    world.run(5 * SECOND);
+    let mut sim = Simulation::with_joined_members(seed, members);
+    sim.loss_rate = loss;
+    sim.run_for(5 * SECOND);
     let dead = 1 + (seed as usize) % (members - 1);
-    world.hosts[dead].alive = false;
-    let survivors = world.live_hosts();
-    world.run_until(10 * SECOND, "all members detect the failure", |world| {
-        survivors.iter().all(|host| world.status(*host, &name(dead)) == Some(Status::Failed))
+    sim.hosts[dead].alive = false;
+    let survivors = sim.live_hosts();
+    sim.run_until(10 * SECOND, "all members detect the failure", |sim| {
+        survivors.iter().all(|host| sim.status(*host, &name(dead)) == Some(Status::Failed))
     })
 }
 
 #[test]
-fn a_death_is_known_to_all_within_ten_seconds() {
+fn all_members_detect_a_failure_within_ten_seconds() {
     for (members, seeds) in [(3, 20), (5, 10), (50, 3)] {
         let mut longest = Duration::ZERO;
-        let mut all = Duration::ZERO;
+        let mut total = Duration::ZERO;
         let seeds = seeds * rounds();
         for seed in 0..seeds {
-            let took = time_to_detect_failure(seed, members, 0.0);
-            longest = longest.max(took);
-            all += took;
+            let elapsed = time_to_detect_failure(seed, members, 0.0);
+            longest = longest.max(elapsed);
+            total += elapsed;
         }
-        println!("{members} members: mean {:?}, max {longest:?}", all / seeds as u32);
+        println!("{members} members: mean {:?}, max {longest:?}", total / seeds as u32);
         assert!(longest <= 10 * SECOND);
     }
 }
 
 #[test]
-fn a_death_is_known_to_all_in_time_while_packets_are_lost() {
+fn all_members_detect_a_failure_despite_packet_loss() {
     for (members, seeds) in [(3, 10), (20, 3)] {
         for seed in 0..seeds * rounds() {
             time_to_detect_failure(seed, members, 0.1);
@@ -52,61 +52,61 @@ fn a_death_is_known_to_all_in_time_while_packets_are_lost() {
 #[test]
 fn no_false_failures_at_ten_percent_loss() {
     for (members, seconds) in [(3, 600), (50, 120)] {
-        let mut world = World::joined(7, members);
-        world.loss = 0.1;
-        world.run(Duration::from_secs(seconds * rounds()));
-        let suspicions: u64 = world.hosts.iter().map(|host| host.core.suspicions()).sum();
-        println!("{members} members, {seconds} s: {} packets, {suspicions} suspicions", world.packets);
+        let mut sim = Simulation::with_joined_members(7, members);
+        sim.loss_rate = 0.1;
+        sim.run_for(Duration::from_secs(seconds * rounds()));
+        let suspicions: u64 = sim.hosts.iter().map(|host| host.core.suspicions()).sum();
+        println!("{members} members, {seconds} s: {} packets, {suspicions} suspicions", sim.packet_count);
         assert!(suspicions > 0, "packet loss must cause suspicions");
-        assert_eq!(world.failures, [], "{members} members");
+        assert_eq!(sim.failures, [], "{members} members");
     }
 }
 
 #[test]
-fn members_whose_datagrams_are_all_dropped_live_on_by_tcp() {
-    let mut world = World::joined(3, 4);
-    world.no_udp = true;
-    world.run(120 * SECOND);
-    assert_eq!(world.failures, []);
+fn members_stay_alive_over_tcp_when_udp_is_blocked() {
+    let mut sim = Simulation::with_joined_members(3, 4);
+    sim.drop_udp = true;
+    sim.run_for(120 * SECOND);
+    assert_eq!(sim.failures, []);
     // A real failure is still detected.
-    world.hosts[2].alive = false;
-    world.run_until(20 * SECOND, "all members detect the failure", |world| {
-        [0, 1, 3].iter().all(|host| world.status(*host, &name(2)) == Some(Status::Failed))
+    sim.hosts[2].alive = false;
+    sim.run_until(20 * SECOND, "all members detect the failure", |sim| {
+        [0, 1, 3].iter().all(|host| sim.status(*host, &name(2)) == Some(Status::Failed))
     });
 }
 
 #[test]
 fn stalled_process_does_not_declare_others_failed() {
-    for (pause, harmless) in [(Duration::from_millis(1200), true), (30 * SECOND, false)] {
-        let mut world = World::joined(5, 5);
-        world.loss = 0.1;
+    for (stall, is_short_stall) in [(Duration::from_millis(1200), true), (30 * SECOND, false)] {
+        let mut sim = Simulation::with_joined_members(5, 5);
+        sim.loss_rate = 0.1;
         for round in 0..10 {
             let paused = round % 5;
-            world.pause(paused);
-            world.run(pause);
-            world.resume(paused);
-            let own: Vec<_> = world.failures.iter().filter(|(_, at, _)| *at == paused).collect();
-            assert!(own.is_empty(), "after {pause:?}: {own:?}");
-            world.run_until(30 * SECOND, "all members see each other as alive", |world| {
-                (0..5).all(|host| world.count(host, Status::Alive) == 5)
+            sim.pause(paused);
+            sim.run_for(stall);
+            sim.resume(paused);
+            let false_failures: Vec<_> = sim.failures.iter().filter(|(_, at, _)| *at == paused).collect();
+            assert!(false_failures.is_empty(), "after {stall:?}: {false_failures:?}");
+            sim.run_until(30 * SECOND, "all members see each other as alive", |sim| {
+                (0..5).all(|host| sim.count(host, Status::Alive) == 5)
             });
-            assert!(!harmless || world.failures.is_empty(), "{:?}", world.failures);
-            world.failures.clear();
+            assert!(!is_short_stall || sim.failures.is_empty(), "{:?}", sim.failures);
+            sim.failures.clear();
         }
     }
 }
 
 #[test]
 fn partition_heals_despite_clock_steps() {
-    let mut world = World::joined(11, 6);
-    world.partitioned = [0, 1, 2].into();
-    world.run_until(15 * SECOND, "each side marks the other as failed", |world| {
-        (0..6).all(|host| world.count(host, Status::Failed) == 3)
+    let mut sim = Simulation::with_joined_members(11, 6);
+    sim.partitioned = [0, 1, 2].into();
+    sim.run_until(15 * SECOND, "each side marks the other as failed", |sim| {
+        (0..6).all(|host| sim.count(host, Status::Failed) == 3)
     });
-    world.started_at.0 += 2 * 24 * 3_600_000_000_000;
-    world.run(60 * SECOND);
-    world.partitioned.clear();
-    world.run_until(60 * SECOND, "all members see each other as alive", |world| {
-        (0..6).all(|host| world.count(host, Status::Alive) == 6)
+    sim.started_at.0 += 2 * 24 * 3_600_000_000_000;
+    sim.run_for(60 * SECOND);
+    sim.partitioned.clear();
+    sim.run_until(60 * SECOND, "all members see each other as alive", |sim| {
+        (0..6).all(|host| sim.count(host, Status::Alive) == 6)
     });
 }

@@ -7,7 +7,7 @@ use foca::Codec as _;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{World, address, name};
+use super::{Simulation, address, name};
 use crate::codec::Codec;
 use crate::core::ExchangeReason;
 use crate::identity::Identity;
@@ -21,15 +21,15 @@ fn rounds() -> usize {
 }
 
 /// A pool, and every packet that went to its first member.
-fn recorded() -> (World, Vec<Vec<u8>>) {
-    let mut world = World::joined(21, 4);
-    world.recorded = Some(Vec::new());
+fn pool_with_recorded_packets() -> (Simulation, Vec<Vec<u8>>) {
+    let mut sim = Simulation::with_joined_members(21, 4);
+    sim.recorded = Some(Vec::new());
     let tags = std::collections::BTreeMap::from([("a".into(), "b".into())]);
-    world.with_core(2, |core, now| core.set_tags(now, tags)).unwrap();
-    world.run(20 * SECOND);
-    let recorded = world.recorded.take().unwrap();
+    sim.with_core(2, |core, now| core.set_tags(now, tags)).unwrap();
+    sim.run_for(20 * SECOND);
+    let recorded = sim.recorded.take().unwrap();
     let packets = recorded.into_iter().filter(|(to, _)| *to == address(0)).map(|(_, packet)| packet).collect();
-    (world, packets)
+    (sim, packets)
 }
 
 fn corrupt(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
@@ -37,21 +37,21 @@ fn corrupt(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
     for _ in 0..rng.random_range(1..4) {
         match rng.random_range(0..5) {
             0 if !bytes.is_empty() => {
-                let at = rng.random_range(0..bytes.len());
-                bytes[at] = rng.random();
+                let index = rng.random_range(0..bytes.len());
+                bytes[index] = rng.random();
             }
             1 if !bytes.is_empty() => {
-                let at = rng.random_range(0..bytes.len());
-                bytes[at] ^= 1 << rng.random_range(0..8);
+                let index = rng.random_range(0..bytes.len());
+                bytes[index] ^= 1 << rng.random_range(0..8);
             }
             2 => bytes.truncate(rng.random_range(0..=bytes.len())),
             3 => {
-                let at = rng.random_range(0..=bytes.len());
-                bytes.insert(at, rng.random());
+                let index = rng.random_range(0..=bytes.len());
+                bytes.insert(index, rng.random());
             }
             _ => {
-                let more: Vec<u8> = (0..rng.random_range(0..40)).map(|_| rng.random()).collect();
-                bytes.extend(more);
+                let suffix: Vec<u8> = (0..rng.random_range(0..40)).map(|_| rng.random()).collect();
+                bytes.extend(suffix);
             }
         }
     }
@@ -60,27 +60,27 @@ fn corrupt(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn replayed_packet_is_counted_and_dropped() {
-    let (mut world, packets) = recorded();
+    let (mut sim, packets) = pool_with_recorded_packets();
     assert!(packets.len() > 50);
-    let before = world.hosts[0].core.dropped();
+    let before = sim.hosts[0].core.dropped();
     for packet in &packets {
-        world.with_core(0, |core, now| core.packet(now, packet));
+        sim.with_core(0, |core, now| core.handle_packet(now, packet));
     }
-    let after = world.hosts[0].core.dropped();
+    let after = sim.hosts[0].core.dropped();
     assert_eq!((after.replayed - before.replayed) as usize, packets.len());
     // After a restart they are addressed to an earlier generation.
-    world.run(SECOND);
-    world.start(0, &name(0));
+    sim.run_for(SECOND);
+    sim.start(0, &name(0));
     for packet in &packets {
-        world.with_core(0, |core, now| core.packet(now, packet));
+        sim.with_core(0, |core, now| core.handle_packet(now, packet));
     }
-    assert_eq!(world.hosts[0].core.dropped().stale as usize, packets.len());
-    assert_eq!(world.count(0, Status::Alive), 1);
+    assert_eq!(sim.hosts[0].core.dropped().stale as usize, packets.len());
+    assert_eq!(sim.count(0, Status::Alive), 1);
 }
 
 #[test]
-fn random_and_changed_packets_do_nothing_but_count() {
-    let (mut world, packets) = recorded();
+fn random_and_corrupted_packets_are_counted_and_dropped() {
+    let (mut sim, packets) = pool_with_recorded_packets();
     let mut rng = SmallRng::seed_from_u64(3);
     for round in 0..20_000 * rounds() {
         let packet = if round % 4 == 0 {
@@ -90,66 +90,66 @@ fn random_and_changed_packets_do_nothing_but_count() {
             }
             packet
         } else {
-            let at = rng.random_range(0..packets.len());
-            corrupt(&mut rng, &packets[at])
+            let index = rng.random_range(0..packets.len());
+            corrupt(&mut rng, &packets[index])
         };
-        world.with_core(0, |core, now| core.packet(now, &packet));
+        sim.with_core(0, |core, now| core.handle_packet(now, &packet));
         if round % 1000 == 0 {
-            world.run(SECOND);
+            sim.run_for(SECOND);
         }
     }
-    let dropped = world.hosts[0].core.dropped();
+    let dropped = sim.hosts[0].core.dropped();
     assert!(dropped.malformed > 100 && dropped.replayed > 10 && dropped.stale > 100, "{dropped:?}");
     // These packets are not authenticated, so corrupted names may have been added. One packet can hold only a few, and
     // they are detected as dead.
-    assert!(world.hosts[0].core.table().len() < 2000, "{}", world.hosts[0].core.table().len());
-    world.run(20 * SECOND);
+    assert!(sim.hosts[0].core.table().len() < 2000, "{}", sim.hosts[0].core.table().len());
+    sim.run_for(20 * SECOND);
     for host in 0..4 {
-        assert_eq!(world.status(1, &name(host)), Some(Status::Alive), "the real members are unharmed");
+        assert_eq!(sim.status(1, &name(host)), Some(Status::Alive), "the real members are unharmed");
     }
 }
 
 #[test]
-fn packets_too_large_are_counted_and_dropped() {
-    let mut world = World::joined(22, 2);
-    world.with_core(0, |core, now| core.packet(now, &[1; 1390]));
-    assert_eq!(world.hosts[0].core.dropped().oversized, 1);
+fn oversized_packets_are_counted_and_dropped() {
+    let mut sim = Simulation::with_joined_members(22, 2);
+    sim.with_core(0, |core, now| core.handle_packet(now, &[1; 1390]));
+    assert_eq!(sim.hosts[0].core.dropped().oversized, 1);
 }
 
 #[test]
 fn corrupted_requests_never_stop_a_member() {
-    let mut world = World::joined(23, 4);
+    let mut sim = Simulation::with_joined_members(23, 4);
     let mut rng = SmallRng::seed_from_u64(4);
-    let join = encode(&world.hosts[1].core.join()).unwrap();
-    let now = world.now();
-    let answer = {
-        let request = world.hosts[1].core.join();
-        encode(&world.hosts[0].core.handle_request(now, request)).unwrap()
+    let join = encode(&sim.hosts[1].core.join_request()).unwrap();
+    let now = sim.now();
+    let encoded_response = {
+        let request = sim.hosts[1].core.join_request();
+        encode(&sim.hosts[0].core.handle_request(now, request)).unwrap()
     };
     let (mut decoded, mut rejected) = (0, 0);
     for round in 0..5_000 * rounds() {
         match decode::<Request>(&corrupt(&mut rng, &join)) {
             Some(request) => {
                 decoded += 1;
-                world.with_core(0, |core, now| core.handle_request(now, request));
+                sim.with_core(0, |core, now| core.handle_request(now, request));
             }
             None => rejected += 1,
         }
-        if let Some(response) = decode::<Response>(&corrupt(&mut rng, &answer)) {
+        if let Some(response) = decode::<Response>(&corrupt(&mut rng, &encoded_response)) {
             decoded += 1;
-            world.with_core(0, |core, now| core.handle_response(now, ExchangeReason::Sync, response));
+            sim.with_core(0, |core, now| core.handle_response(now, ExchangeReason::Sync, response));
         }
         if round % 500 == 0 {
-            world.run(SECOND);
+            sim.run_for(SECOND);
         }
     }
     assert!(decoded > 100 && rejected > 100, "{decoded} decoded, {rejected} rejected");
     // A holder of the key is trusted, so such lists can remove members. New members must still get a response.
-    world.start(4, "fresh.global");
-    world.join(4, 0);
-    world.run(SECOND);
-    assert_eq!(world.status(4, &name(0)), Some(Status::Alive));
-    assert_eq!(world.status(0, "fresh.global"), Some(Status::Alive));
+    sim.start(4, "fresh.global");
+    sim.join(4, 0);
+    sim.run_for(SECOND);
+    assert_eq!(sim.status(4, &name(0)), Some(Status::Alive));
+    assert_eq!(sim.status(0, "fresh.global"), Some(Status::Alive));
 }
 
 fn forged_identity(number: u32, generation: u64) -> Identity {
@@ -164,53 +164,53 @@ fn forged_entry(number: u32, state: State, since: i64) -> Entry {
 
 #[test]
 fn flood_of_forged_members_stops_at_the_limit() {
-    let mut world = World::new(24);
-    world.timing.members = 100;
-    world.start(0, &name(0));
-    let from = Identity { name: "x".into(), address: address(9), generation: 5 };
+    let mut sim = Simulation::new(24);
+    sim.timing.max_members = 100;
+    sim.start(0, &name(0));
+    let sender = Identity { name: "x".into(), address: address(9), generation: 5 };
     let entries = (0..1000).map(|number| forged_entry(number, State::Alive, 0)).collect();
-    world.with_core(0, |core, now| core.handle_request(now, Request::Join { from, entries }));
-    assert_eq!(world.hosts[0].core.table().len(), 100);
-    assert!(world.hosts[0].core.dropped().overload >= 900);
+    sim.with_core(0, |core, now| core.handle_request(now, Request::Join { sender, entries }));
+    assert_eq!(sim.hosts[0].core.table().len(), 100);
+    assert!(sim.hosts[0].core.dropped().overload >= 900);
     // They are detected as dead, which frees capacity for new members.
-    world.run(120 * SECOND);
-    world.start(1, &name(1));
-    world.join(1, 0);
-    world.run(SECOND);
-    assert_eq!(world.status(0, &name(1)), Some(Status::Alive));
+    sim.run_for(120 * SECOND);
+    sim.start(1, &name(1));
+    sim.join(1, 0);
+    sim.run_for(SECOND);
+    assert_eq!(sim.status(0, &name(1)), Some(Status::Alive));
 }
 
 /// The state that a member retains after thousands of forged packets. `payload` generates each packet's payload.
-fn after_packets(payload: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
-    let mut world = World::new(25);
-    world.timing.members = 100;
-    world.start(0, &name(0));
-    let dst = world.hosts[0].core.identity().clone();
+fn state_sizes_after_packets(payload: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
+    let mut sim = Simulation::new(25);
+    sim.timing.max_members = 100;
+    sim.start(0, &name(0));
+    let dst = sim.hosts[0].core.identity().clone();
     let header = foca::Header { src: forged_identity(0, 1), src_incarnation: 0, dst, message: foca::Message::Gossip };
     for number in 0..5000_u32 {
         let mut packet = vec![1_u8];
         packet.extend_from_slice(&u64::from(number).to_be_bytes());
         Codec::default().encode_header(&header, &mut packet).unwrap();
         packet.extend(payload(number));
-        world.with_core(0, |core, now| core.packet(now, &packet));
+        sim.with_core(0, |core, now| core.handle_packet(now, &packet));
     }
-    world.hosts[0].core.state_sizes_for_test()
+    sim.hosts[0].core.state_sizes_for_test()
 }
 
 #[test]
 fn forged_packets_leave_bounded_state() {
     // Each dead member appears in two generations.
-    let dead = after_packets(|number| {
+    let dead = state_sizes_after_packets(|number| {
         let mut payload = vec![0_u8, 1];
         let member = foca::Member::down(forged_identity(1 + number / 2, 1 + u64::from(number)));
         Codec::default().encode_member(&member, &mut payload).unwrap();
         payload
     });
     assert!(dead[0] <= 100 && dead[1] < 100, "{dead:?}");
-    let announcement = after_packets(|number| {
-        let what = BroadcastKind::Tags { version: (1, 1), tags: Default::default() };
+    let announcement = state_sizes_after_packets(|number| {
+        let kind = BroadcastKind::Tags { version: (1, 1), tags: Default::default() };
         let announcement =
-            encode(&Announcement { name: format!("made-up-{number}").into(), generation: 1, what }).unwrap();
+            encode(&Announcement { name: format!("made-up-{number}").into(), generation: 1, kind }).unwrap();
         [&[0, 0, 0, announcement.len() as u8], &announcement[..]].concat()
     });
     assert!(announcement[2] <= 101, "{announcement:?}");
@@ -218,13 +218,13 @@ fn forged_packets_leave_bounded_state() {
 
 #[test]
 fn failure_dated_in_the_future_is_reaped_on_time() {
-    let mut world = World::new(26);
-    world.timing.reap = 60 * SECOND;
-    world.start(0, &name(0));
-    let from = Identity { name: "x".into(), address: address(9), generation: 5 };
+    let mut sim = Simulation::new(26);
+    sim.timing.reap_timeout = 60 * SECOND;
+    sim.start(0, &name(0));
+    let sender = Identity { name: "x".into(), address: address(9), generation: 5 };
     let entries = vec![forged_entry(1, State::Failed, i64::MAX)];
-    world.with_core(0, |core, now| core.handle_request(now, Request::Entries { from, entries }));
-    assert_eq!(world.status(0, "made-up-1"), Some(Status::Failed));
-    world.run(80 * SECOND);
-    assert_eq!(world.status(0, "made-up-1"), None);
+    sim.with_core(0, |core, now| core.handle_request(now, Request::Entries { sender, entries }));
+    assert_eq!(sim.status(0, "made-up-1"), Some(Status::Failed));
+    sim.run_for(80 * SECOND);
+    assert_eq!(sim.status(0, "made-up-1"), None);
 }

@@ -18,7 +18,7 @@ pub fn unique_address() -> SocketAddr {
 /// A member on a free port, with fast timing and no persistence. It tolerates delays on a loaded machine.
 pub fn config(name: &str) -> Config {
     let address = unique_address();
-    let [suspicion, exchange] = [5, 60].map(Duration::from_secs);
+    let [base_suspicion_timeout, exchange_timeout] = [5, 60].map(Duration::from_secs);
     Config {
         name: name.into(),
         bind: address,
@@ -26,7 +26,12 @@ pub fn config(name: &str) -> Config {
         tags: BTreeMap::from([("name".into(), name.into())]),
         keyring: None,
         directory: None,
-        timing: Timing { suspicion, exchange, leave: exchange, ..Timing::quick() },
+        timing: Timing {
+            base_suspicion_timeout,
+            exchange_timeout,
+            leave_timeout: exchange_timeout,
+            ..Timing::for_tests()
+        },
         runtime: Runtime::real(2),
     }
 }
@@ -36,10 +41,10 @@ pub async fn start(config: Config) -> Gossip {
 }
 
 /// Waits until `condition` holds.
-pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(300);
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -54,11 +59,11 @@ impl Pool {
         Self::start_with(count, |_| {}).await
     }
 
-    pub async fn start_with(count: u8, change: impl Fn(&mut Config)) -> Self {
+    pub async fn start_with(count: u8, configure: impl Fn(&mut Config)) -> Self {
         let mut members: Vec<Gossip> = Vec::new();
-        for at in 0..count {
-            let mut config = config(&char::from(b'a' + at).to_string());
-            change(&mut config);
+        for index in 0..count {
+            let mut config = config(&char::from(b'a' + index).to_string());
+            configure(&mut config);
             let member = start(config).await;
             if let Some(first) = members.first() {
                 let report = member.join(&[first.local().address.to_string()]).await;
@@ -69,11 +74,11 @@ impl Pool {
         Self { members }
     }
 
-    pub fn address(&self, at: usize) -> String {
-        self.members[at].local().address.to_string()
+    pub fn address(&self, index: usize) -> String {
+        self.members[index].local().address.to_string()
     }
 
-    pub async fn all_alive(&self, count: usize) {
+    pub async fn wait_until_all_alive(&self, count: usize) {
         wait_until("all members see each other as alive", || {
             self.members.iter().all(|gossip| {
                 gossip.stats().members.get(&Status::Alive) == Some(&count)

@@ -7,64 +7,67 @@ use nomadd_gossip::{Config, GossipKey, JoinError, Keyring, KeyringError, generat
 
 use super::common::{Pool, config, start, wait_until};
 
-fn ring(key: &str) -> Option<Keyring> {
+fn keyring_with(key: &str) -> Option<Keyring> {
     Some(Keyring::in_memory(key).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_rotated_without_a_drop() {
+async fn key_rotation_drops_no_packets() {
     let (old, new) = (generate_key().unwrap(), generate_key().unwrap());
     // A delay on a busy host must not count as a failure.
     let configure = |config: &mut Config| {
-        config.keyring = ring(&old);
-        config.timing.suspicion = std::time::Duration::from_secs(600);
+        config.keyring = keyring_with(&old);
+        config.timing.base_suspicion_timeout = std::time::Duration::from_secs(600);
     };
     let pool = Pool::start_with(4, configure).await;
-    pool.all_alive(4).await;
+    pool.wait_until_all_alive(4).await;
     let a = &pool.members[0];
     let key = |text: &str| GossipKey::from_base64(text).unwrap();
 
-    let listed = a.keyring_list().await.unwrap();
-    assert_eq!((listed.nodes, listed.responses, listed.errors.len()), (4, 4, 0));
-    assert_eq!(listed.keys, BTreeMap::from([(key(&old), 4)]));
-    assert!(!format!("{listed:?}").contains(&old), "no key in debug");
+    let list_report = a.keyring_list().await.unwrap();
+    assert_eq!((list_report.nodes, list_report.responses, list_report.errors.len()), (4, 4, 0));
+    assert_eq!(list_report.keys, BTreeMap::from([(key(&old), 4)]));
+    assert!(!format!("{list_report:?}").contains(&old), "no key in debug");
 
-    assert!(matches!(a.keyring_use(&new).await, Err(KeyringError::Unknown)));
-    assert!(matches!(a.keyring_remove(&old).await, Err(KeyringError::Primary)));
+    assert!(matches!(a.keyring_use(&new).await, Err(KeyringError::UnknownKey)));
+    assert!(matches!(a.keyring_remove(&old).await, Err(KeyringError::RemovingPrimary)));
     assert!(matches!(a.keyring_install("short").await, Err(KeyringError::Key(_))));
-    let installed = a.keyring_install(&new).await.unwrap();
-    assert_eq!((installed.responses, installed.keys[&key(&new)]), (4, 4));
-    let used = pool.members[2].keyring_use(&new).await.unwrap();
-    assert_eq!((used.responses, used.primary.clone()), (4, BTreeMap::from([(key(&new), 4)])));
+    let install_report = a.keyring_install(&new).await.unwrap();
+    assert_eq!((install_report.responses, install_report.keys[&key(&new)]), (4, 4));
+    let use_report = pool.members[2].keyring_use(&new).await.unwrap();
+    assert_eq!((use_report.responses, use_report.primary.clone()), (4, BTreeMap::from([(key(&new), 4)])));
     assert!(pool.members.iter().all(|gossip| gossip.stats().dropped.wrong_key == 0), "both keys are known");
-    let removed = pool.members[3].keyring_remove(&old).await.unwrap();
-    assert_eq!((removed.responses, removed.errors.len(), removed.keys), (4, 0, BTreeMap::from([(key(&new), 4)])));
+    let remove_report = pool.members[3].keyring_remove(&old).await.unwrap();
+    assert_eq!(
+        (remove_report.responses, remove_report.errors.len(), remove_report.keys),
+        (4, 0, BTreeMap::from([(key(&new), 4)]))
+    );
     // Packets encrypted with the old key may arrive after it is removed. After those, none may be dropped for a wrong
     // key.
-    let lost = || pool.members.iter().map(|gossip| gossip.stats().dropped.wrong_key).sum::<u64>();
-    let (mut known, mut rounds) = (u64::MAX, 0);
-    while lost() != known {
-        (known, rounds) = (lost(), rounds + 1);
-        assert!(rounds < 20, "packets are still lost: {known}");
+    let wrong_key_drops = || pool.members.iter().map(|gossip| gossip.stats().dropped.wrong_key).sum::<u64>();
+    let (mut last_count, mut rounds) = (u64::MAX, 0);
+    while wrong_key_drops() != last_count {
+        (last_count, rounds) = (wrong_key_drops(), rounds + 1);
+        assert!(rounds < 20, "packets are still lost: {last_count}");
         let before: Vec<u64> = pool.members.iter().map(|gossip| gossip.stats().received).collect();
         wait_until("packets pass under the new key", || {
             pool.members.iter().zip(&before).all(|(gossip, before)| gossip.stats().received > before + 20)
         })
         .await;
     }
-    pool.all_alive(4).await;
+    pool.wait_until_all_alive(4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_down_is_named_when_keys_change() {
+async fn keyring_report_names_unreachable_members() {
     let old = generate_key().unwrap();
     let pool = Pool::start_with(3, |config| {
-        config.keyring = ring(&old);
+        config.keyring = keyring_with(&old);
         // It must still count as alive when it is queried.
-        config.timing.suspicion = std::time::Duration::from_secs(600);
+        config.timing.base_suspicion_timeout = std::time::Duration::from_secs(600);
     })
     .await;
-    pool.all_alive(3).await;
+    pool.wait_until_all_alive(3).await;
     pool.members[1].stop().await;
     let report = pool.members[0].keyring_install(&generate_key().unwrap()).await.unwrap();
     assert_eq!((report.nodes, report.responses), (3, 2));
@@ -72,76 +75,80 @@ async fn a_member_that_is_down_is_named_when_keys_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_key_is_used_that_a_member_may_lack() {
+async fn use_key_is_rejected_if_a_member_may_lack_the_key() {
     let (old, new) = (generate_key().unwrap(), generate_key().unwrap());
     let mut pool = Pool::start_with(2, |config| {
-        config.keyring = ring(&old);
+        config.keyring = keyring_with(&old);
         // The stopped member must still count as alive.
-        config.timing.suspicion = std::time::Duration::from_secs(600);
+        config.timing.base_suspicion_timeout = std::time::Duration::from_secs(600);
     })
     .await;
-    pool.all_alive(2).await;
+    pool.wait_until_all_alive(2).await;
     pool.members[0].keyring_install(&new).await.unwrap();
     // A member that missed the installation.
-    let mut late = config("late");
-    late.keyring = ring(&old);
-    let late = start(late).await;
-    assert_eq!(late.join(&[pool.address(0)]).await.joined, 1);
-    pool.members.push(late);
-    pool.all_alive(3).await;
+    let mut late_joiner = config("late");
+    late_joiner.keyring = keyring_with(&old);
+    let late_joiner = start(late_joiner).await;
+    assert_eq!(late_joiner.join(&[pool.address(0)]).await.joined, 1);
+    pool.members.push(late_joiner);
+    pool.wait_until_all_alive(3).await;
 
     let key = GossipKey::from_base64(&old).unwrap();
-    let refused = async |message: &str| {
+    let assert_use_rejected = async |message: &str| {
         let error = pool.members[0].keyring_use(&new).await.unwrap_err();
-        assert!(matches!(&error, KeyringError::CutOff { member, .. } if *member == "late"), "{error:?}");
+        assert!(matches!(&error, KeyringError::WouldIsolateMember { member, .. } if *member == "late"), "{error:?}");
         assert!(error.to_string().contains(message), "{error}");
-        let listed = pool.members[0].keyring_list().await.unwrap();
-        assert_eq!(listed.primary, BTreeMap::from([(key.clone(), listed.responses)]), "no member may use the new key");
+        let list_report = pool.members[0].keyring_list().await.unwrap();
+        assert_eq!(
+            list_report.primary,
+            BTreeMap::from([(key.clone(), list_report.responses)]),
+            "no member may use the new key"
+        );
     };
-    refused("install it first").await;
+    assert_use_rejected("install it first").await;
     assert_eq!(pool.members[0].keyring_install(&new).await.unwrap().responses, 3);
     pool.members[2].stop().await;
-    refused("cannot reach").await;
+    assert_use_rejected("cannot reach").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn join_names_the_kind_of_key_mismatch() {
-    let (one, two) = (generate_key().unwrap(), generate_key().unwrap());
+async fn join_reports_the_kind_of_key_mismatch() {
+    let (key_a, key_b) = (generate_key().unwrap(), generate_key().unwrap());
     let mut config_a = config("a");
-    config_a.keyring = ring(&one);
+    config_a.keyring = keyring_with(&key_a);
     let a = start(config_a).await;
     let address = a.local().address;
-    let clear = start(config("clear")).await;
-    let mut config_other = config("other");
-    config_other.keyring = ring(&two);
-    let other = start(config_other).await;
+    let unencrypted = start(config("clear")).await;
+    let mut config_mismatched = config("other");
+    config_mismatched.keyring = keyring_with(&key_b);
+    let mismatched = start(config_mismatched).await;
 
     for (from, to, expected) in [
-        (&clear, address, JoinError::KeyWanted { address }),
-        (&other, address, JoinError::OtherKey { address }),
-        (&a, clear.local().address, JoinError::NoKeyThere { address: clear.local().address }),
+        (&unencrypted, address, JoinError::EncryptionRequired { address }),
+        (&mismatched, address, JoinError::KeyMismatch { address }),
+        (&a, unencrypted.local().address, JoinError::PeerUnencrypted { address: unencrypted.local().address }),
     ] {
         let report = from.join(&[to.to_string()]).await;
         assert_eq!(report.joined, 0);
         assert_eq!(report.errors[0].1, expected);
         assert!(report.errors[0].1.to_string().contains("`encrypt`"), "the error must name the setting");
     }
-    let text = JoinError::OtherKey { address }.to_string();
+    let text = JoinError::KeyMismatch { address }.to_string();
     assert!(text.contains("remove `server/serf.keyring`"), "the file takes precedence over the setting: {text}");
     // Each peer gets its rejection before the counter is incremented.
     wait_until("all three mismatches are counted", || {
         let dropped = a.stats().dropped;
-        (dropped.unencrypted, dropped.wrong_key, clear.stats().dropped.encrypted) == (1, 1, 1)
+        (dropped.unencrypted, dropped.wrong_key, unencrypted.stats().dropped.encrypted) == (1, 1, 1)
     })
     .await;
     assert_eq!(a.members().len(), 1);
-    assert!(matches!(clear.keyring_list().await, Err(KeyringError::NoKeyring)));
+    assert!(matches!(unencrypted.keyring_list().await, Err(KeyringError::NoKeyring)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_traffic_is_counted_by_kind_and_ignored() {
     let mut config_a = config("a");
-    config_a.keyring = ring(&generate_key().unwrap());
+    config_a.keyring = keyring_with(&generate_key().unwrap());
     let a = start(config_a).await;
     let address = a.local().address;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

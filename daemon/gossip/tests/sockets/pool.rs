@@ -11,10 +11,11 @@ fn status(gossip: &Gossip, name: &str) -> Option<Status> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_join_through_any_and_see_each_others_tags() {
+async fn members_join_through_any_peer_and_see_each_others_tags() {
     // A delay on a busy host must not count as a failure.
-    let pool = Pool::start_with(4, |config| config.timing.suspicion = std::time::Duration::from_secs(600)).await;
-    pool.all_alive(4).await;
+    let pool =
+        Pool::start_with(4, |config| config.timing.base_suspicion_timeout = std::time::Duration::from_secs(600)).await;
+    pool.wait_until_all_alive(4).await;
     for gossip in &pool.members {
         for member in gossip.members() {
             assert_eq!(member.tags["name"], *member.name, "tags came with the list");
@@ -39,37 +40,41 @@ async fn members_join_through_any_and_see_each_others_tags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_leaves_is_left_and_one_that_dies_is_failed() {
+async fn leave_is_reported_as_left_and_crash_as_failed() {
     let pool = Pool::start(5).await;
-    pool.all_alive(5).await;
+    pool.wait_until_all_alive(5).await;
     pool.members[1].leave().await;
     assert_eq!(pool.members[1].local().status, Status::Left);
-    wait_until("b has left", || [0, 2, 3, 4].iter().all(|at| status(&pool.members[*at], "b") == Some(Status::Left)))
-        .await;
+    wait_until("b has left", || {
+        [0, 2, 3, 4].iter().all(|index| status(&pool.members[*index], "b") == Some(Status::Left))
+    })
+    .await;
     let join = pool.members[1].join(&[pool.address(0)]).await;
     assert_eq!(join.joined, 0);
     pool.members[2].stop().await;
-    wait_until("c has failed", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Failed)))
-        .await;
+    wait_until("c has failed", || {
+        [0, 3, 4].iter().all(|index| status(&pool.members[*index], "c") == Some(Status::Failed))
+    })
+    .await;
     assert_eq!(status(&pool.members[0], "b"), Some(Status::Left), "left is not failed");
 
     assert_eq!(
         pool.members[0].force_leave("nobody", Prune::Keep).await,
-        Err(ForceLeaveError::Unknown("nobody".into()))
+        Err(ForceLeaveError::UnknownMember("nobody".into()))
     );
     pool.members[0].force_leave("c", Prune::Keep).await.unwrap();
     wait_until("c is marked as left", || {
-        [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c") == Some(Status::Left))
+        [0, 3, 4].iter().all(|index| status(&pool.members[*index], "c") == Some(Status::Left))
     })
     .await;
     pool.members[3].force_leave("c", Prune::Remove).await.unwrap();
-    wait_until("c is pruned", || [0, 3, 4].iter().all(|at| status(&pool.members[*at], "c").is_none())).await;
+    wait_until("c is pruned", || [0, 3, 4].iter().all(|index| status(&pool.members[*index], "c").is_none())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generation() {
+async fn restarted_member_rejoins_from_persisted_peers_with_a_higher_generation() {
     let pool = Pool::start(3).await;
-    pool.all_alive(3).await;
+    pool.wait_until_all_alive(3).await;
     let directory = tempfile::tempdir().unwrap();
     let mut config_d = config("d");
     config_d.directory = Some(directory.path().to_owned());
@@ -103,21 +108,21 @@ async fn a_member_that_comes_back_finds_its_pool_by_itself_in_a_higher_generatio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_name_is_refused_with_both_addresses_at_both_sides() {
+async fn duplicate_name_is_rejected_and_both_sides_report_both_addresses() {
     let pool = Pool::start(3).await;
-    pool.all_alive(3).await;
+    pool.wait_until_all_alive(3).await;
     let second = start(config("b")).await;
     let report = second.join(&[pool.address(0)]).await;
     let holder = pool.members[1].local().address;
-    let own = second.local().address;
+    let claimant = second.local().address;
     assert_eq!(report.joined, 0);
     let [(text, error @ JoinError::Conflict { .. })] = &report.errors[..] else { panic!("{report:?}") };
     assert_eq!(*text, pool.address(0));
-    assert_eq!(*error, JoinError::Conflict { name: "b".into(), holder, own });
+    assert_eq!(*error, JoinError::Conflict { name: "b".into(), holder, local_address: claimant });
     for gossip in [&second, &pool.members[0]] {
         wait_until("the conflict is reported", || gossip.stats().conflict.is_some()).await;
         let conflict = gossip.stats().conflict.unwrap();
-        assert!(conflict.contains(&holder.to_string()) && conflict.contains(&own.to_string()), "{conflict}");
+        assert!(conflict.contains(&holder.to_string()) && conflict.contains(&claimant.to_string()), "{conflict}");
     }
     assert_eq!(second.members().len(), 1);
     assert_eq!(status(&pool.members[2], "b"), Some(Status::Alive));
@@ -126,34 +131,36 @@ async fn a_taken_name_is_refused_with_both_addresses_at_both_sides() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_joins_report_the_cause() {
     let a = start(config("a")).await;
-    let own = a.local().address.to_string();
+    let local_address = a.local().address.to_string();
     // A port that was free a moment ago.
-    let closed = std::net::TcpListener::bind(unique_address()).unwrap().local_addr().unwrap().to_string();
-    let texts = [own, closed.clone(), "no such name".to_owned(), "a:b:".to_owned()];
-    let report = a.join(&texts).await;
+    let closed_address = std::net::TcpListener::bind(unique_address()).unwrap().local_addr().unwrap().to_string();
+    let targets = [local_address, closed_address.clone(), "no such name".to_owned(), "a:b:".to_owned()];
+    let report = a.join(&targets).await;
     assert_eq!(report.joined, 0, "joining the local address does not count");
     let errors: Vec<_> = report.errors.iter().map(|(text, error)| (text.as_str(), error)).collect();
-    assert!(matches!(errors[0], (text, JoinError::Unreachable { .. }) if text == closed), "{errors:?}");
+    assert!(matches!(errors[0], (text, JoinError::Unreachable { .. }) if text == closed_address), "{errors:?}");
     assert!(matches!(errors[1], ("no such name", JoinError::Resolve { .. })), "{errors:?}");
     assert_eq!(errors.len(), 3);
 
-    let other = std::net::TcpListener::bind(unique_address()).unwrap();
-    let texts = [other.local_addr().unwrap().to_string()];
-    let closes = std::thread::spawn(move || other.accept().unwrap().0.peek(&mut [0]).unwrap());
-    let (_, error) = &a.join(&texts).await.errors[0];
+    let foreign_listener = std::net::TcpListener::bind(unique_address()).unwrap();
+    let targets = [foreign_listener.local_addr().unwrap().to_string()];
+    let closer = std::thread::spawn(move || foreign_listener.accept().unwrap().0.peek(&mut [0]).unwrap());
+    let (_, error) = &a.join(&targets).await.errors[0];
     assert!(error.to_string().contains("is it the port of `ports.serf`?"), "{error}");
-    closes.join().unwrap();
+    closer.join().unwrap();
 
-    let taken = config("x");
-    let Err(error) = Gossip::start(nomadd_gossip::Config { bind: a.local().address, ..taken }).await else { panic!() };
+    let base_config = config("x");
+    let Err(error) = Gossip::start(nomadd_gossip::Config { bind: a.local().address, ..base_config }).await else {
+        panic!()
+    };
     assert!(matches!(error, StartError::Bind { .. }), "{error}");
-    let everywhere = nomadd_gossip::Config { advertise: "0.0.0.0:0".parse().unwrap(), ..config("x") };
-    assert!(matches!(Gossip::start(everywhere).await, Err(StartError::Advertise(_))));
-    assert!(matches!(Gossip::start(config("")).await, Err(StartError::Name(_))));
+    let unspecified = nomadd_gossip::Config { advertise: "0.0.0.0:0".parse().unwrap(), ..config("x") };
+    assert!(matches!(Gossip::start(unspecified).await, Err(StartError::InvalidAdvertise(_))));
+    assert!(matches!(Gossip::start(config("")).await, Err(StartError::InvalidName(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_speak_ipv6_and_names() {
+async fn joins_by_ipv6_address_and_host_name() {
     let ipv6 = "[::1]:0".parse().unwrap();
     let a = start(nomadd_gossip::Config { bind: ipv6, advertise: ipv6, ..config("a") }).await;
     let b = start(nomadd_gossip::Config { bind: ipv6, advertise: ipv6, ..config("b") }).await;
@@ -173,7 +180,7 @@ async fn failure_is_detected_within_ten_seconds_by_default() {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         let mut config = config(name);
-        config.timing = Timing { exchange: config.timing.exchange, ..Timing::default() };
+        config.timing = Timing { exchange_timeout: config.timing.exchange_timeout, ..Timing::default() };
         members.push(start(config).await);
     }
     for member in &members[1..] {
@@ -183,8 +190,9 @@ async fn failure_is_detected_within_ten_seconds_by_default() {
         members.iter().all(|gossip| gossip.stats().members[&Status::Alive] == 3)
     })
     .await;
-    let died = std::time::Instant::now();
+    let stopped_at = std::time::Instant::now();
     members[1].stop().await;
-    wait_until("b has failed", || [0, 2].iter().all(|at| status(&members[*at], "b") == Some(Status::Failed))).await;
-    println!("detected after {:?}", died.elapsed());
+    wait_until("b has failed", || [0, 2].iter().all(|index| status(&members[*index], "b") == Some(Status::Failed)))
+        .await;
+    println!("detected after {:?}", stopped_at.elapsed());
 }

@@ -6,45 +6,47 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Entry, MAX_DEPTH, Node, Numbers, Position, Problem, with_hint};
+use super::{DataError, Entry, MAX_DEPTH, Node, NumberMode, Position, with_hint};
 use crate::source::File;
 
-pub(super) fn parse(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
-    let problem =
-        |line, column, message: String| Problem { position: Position { file: file.to_owned(), line, column }, message };
-    if let Some((line, column)) = too_deep(text) {
-        return Err(problem(line, column, format!("blocks are nested more than {MAX_DEPTH} deep")));
+pub(super) fn parse(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMap<String, Entry>, DataError> {
+    let error_at = |line, column, message: String| DataError {
+        position: Position { file: file.to_owned(), line, column },
+        message,
+    };
+    if let Some((line, column)) = find_excess_nesting(text) {
+        return Err(error_at(line, column, format!("blocks are nested more than {MAX_DEPTH} deep")));
     }
     serde_json::from_str::<Value>(text).map_err(|error| {
         let line_start = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
         // An unclosed string is reported at column 0 of the next line.
         let offset = if error.column() == 0 { usize::saturating_sub(line_start, 1) } else { line_start };
         let message = with_hint(format!("invalid JSON: {error}"), nomadd_text::lookalike_hint(text, offset));
-        problem(error.line(), error.column(), message)
+        error_at(error.line(), error.column(), message)
     })?;
     match (Reader { file: File::new(file, text), rest: text, numbers }).entry().node {
         Node::Block(block) => Ok(block),
-        other => Err(problem(1, 1, format!("the file must contain an object, not {}", other.word()))),
+        other => Err(error_at(1, 1, format!("the file must contain an object, not {}", other.type_name()))),
     }
 }
 
 /// Returns the line and column at which nesting exceeds `MAX_DEPTH`, before a recursive parser sees the text.
-fn too_deep(text: &str) -> Option<(usize, usize)> {
-    let (mut depth, mut line, mut column, mut in_text, mut escaped) = (0_usize, 1, 0, false, false);
+fn find_excess_nesting(text: &str) -> Option<(usize, usize)> {
+    let (mut depth, mut line, mut column, mut in_string, mut escaped) = (0_usize, 1, 0, false, false);
     for c in text.chars() {
         column += 1;
         match c {
-            '\n' => (line, column, in_text, escaped) = (line + 1, 0, false, false),
+            '\n' => (line, column, in_string, escaped) = (line + 1, 0, false, false),
             _ if escaped => escaped = false,
-            '\\' if in_text => escaped = true,
-            '"' => in_text = !in_text,
-            '{' | '[' | '(' if !in_text => {
+            '\\' if in_string => escaped = true,
+            '"' => in_string = !in_string,
+            '{' | '[' | '(' if !in_string => {
                 depth += 1;
                 if depth > MAX_DEPTH {
                     return Some((line, column));
                 }
             }
-            '}' | ']' | ')' if !in_text => depth = depth.saturating_sub(1),
+            '}' | ']' | ')' if !in_string => depth = depth.saturating_sub(1),
             _ => {}
         }
     }
@@ -55,7 +57,7 @@ fn too_deep(text: &str) -> Option<(usize, usize)> {
 struct Reader<'a> {
     file: File<'a>,
     rest: &'a str,
-    numbers: Numbers,
+    numbers: NumberMode,
 }
 
 impl Reader<'_> {
@@ -87,7 +89,7 @@ impl Reader<'_> {
         self.rest = value.as_ref().and_then(|_| self.rest.get(values.byte_offset()..)).unwrap_or_default();
         match value {
             Some(Value::Bool(flag)) => Node::Bool(flag),
-            Some(Value::Number(number)) if self.numbers == Numbers::AsWritten && !number.is_f64() => {
+            Some(Value::Number(number)) if self.numbers == NumberMode::AsWritten && !number.is_f64() => {
                 Node::Text(number.to_string())
             }
             Some(Value::Number(number)) => Node::Number(number.as_f64().unwrap_or_default()),

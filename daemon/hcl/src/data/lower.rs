@@ -2,38 +2,42 @@
 
 use std::collections::BTreeMap;
 
-use super::{Entry, MAX_DEPTH, Node, Numbers, Position, Problem};
+use super::{DataError, Entry, MAX_DEPTH, Node, NumberMode, Position};
 use crate::source::{File, Span};
 use crate::tree::{Body, Expression, Item, Kind};
 
 type Entries = BTreeMap<String, Entry>;
 
-pub(super) struct Lower<'a> {
+pub(super) struct Lowerer<'a> {
     pub file: File<'a>,
-    pub numbers: Numbers,
+    pub numbers: NumberMode,
 }
 
-impl Lower<'_> {
+impl Lowerer<'_> {
     pub fn position(&self, span: Span) -> Position {
         let (line, column) = self.file.position(span.start);
         Position { file: self.file.name.to_owned(), line, column }
     }
 
-    fn check_depth(&self, depth: usize, span: Span) -> Result<(), Problem> {
+    fn check_depth(&self, depth: usize, span: Span) -> Result<(), DataError> {
         if depth > MAX_DEPTH {
             let message = format!("blocks are nested more than {MAX_DEPTH} deep");
-            return Err(Problem { position: self.position(span), message });
+            return Err(DataError { position: self.position(span), message });
         }
         Ok(())
     }
 
-    pub fn body(&self, body: &Body, depth: usize) -> Result<Entries, Problem> {
+    pub fn body(&self, body: &Body, depth: usize) -> Result<Entries, DataError> {
         let mut entries = Entries::new();
         for item in &body.items {
             match item {
                 Item::Attribute(attribute) => {
                     let node = self.value(&attribute.value, depth + 1)?;
-                    set(&mut entries, &attribute.name, Entry { position: self.position(attribute.name_span), node })?;
+                    set_attribute(
+                        &mut entries,
+                        &attribute.name,
+                        Entry { position: self.position(attribute.name_span), node },
+                    )?;
                 }
                 Item::Block(block) => {
                     let depth = depth + 1 + block.labels.len();
@@ -46,16 +50,16 @@ impl Lower<'_> {
                             Entry { position: position.clone(), node },
                         )]));
                     }
-                    join(&mut entries, &block.kind, Entry { position, node }, !block.labels.is_empty());
+                    merge_block(&mut entries, &block.kind, Entry { position, node }, !block.labels.is_empty());
                 }
             }
         }
         Ok(entries)
     }
 
-    fn value(&self, value: &Expression, depth: usize) -> Result<Node, Problem> {
+    fn value(&self, value: &Expression, depth: usize) -> Result<Node, DataError> {
         self.check_depth(depth, value.span)?;
-        let not_plain = |span| Problem {
+        let not_literal = |span| DataError {
             position: self.position(span),
             message: "only literal values are allowed here".to_owned(),
         };
@@ -63,8 +67,8 @@ impl Lower<'_> {
             Kind::Null => Node::Null,
             Kind::Bool(flag) => Node::Bool(*flag),
             Kind::Number(number) => match self.numbers {
-                Numbers::AsValues => Node::Number(number.to_f64()),
-                Numbers::AsWritten => Node::Text(self.file.slice(value.span).to_owned()),
+                NumberMode::AsValues => Node::Number(number.to_f64()),
+                NumberMode::AsWritten => Node::Text(self.file.slice(value.span).to_owned()),
             },
             Kind::Text(text) => Node::Text(text.to_string()),
             Kind::List(items) => {
@@ -76,8 +80,8 @@ impl Lower<'_> {
             Kind::Object(items) => {
                 let mut entries = Entries::new();
                 for (key, item) in items {
-                    let Kind::Text(name) = &key.kind else { return Err(not_plain(key.span)) };
-                    set(
+                    let Kind::Text(name) = &key.kind else { return Err(not_literal(key.span)) };
+                    set_attribute(
                         &mut entries,
                         name,
                         Entry { position: self.position(key.span), node: self.value(item, depth + 1)? },
@@ -85,28 +89,28 @@ impl Lower<'_> {
                 }
                 Node::Block(entries)
             }
-            _ => return Err(not_plain(value.span)),
+            _ => return Err(not_literal(value.span)),
         })
     }
 }
 
-fn set(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), Problem> {
+fn set_attribute(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), DataError> {
     match entries.get(key) {
         // `meta = { … }` is the same as `meta { … }`, which may be repeated.
         Some(old) if !matches!((&old.node, &entry.node), (Node::Block(_) | Node::List(_), Node::Block(_))) => {
-            let first = old.position.line;
-            let message = format!("invalid HCL: {key:?} is already set on line {first}");
-            Err(Problem { position: entry.position, message })
+            let first_line = old.position.line;
+            let message = format!("invalid HCL: {key:?} is already set on line {first_line}");
+            Err(DataError { position: entry.position, message })
         }
         _ => {
-            join(entries, key, entry, false);
+            merge_block(entries, key, entry, false);
             Ok(())
         }
     }
 }
 
 /// Adds a block to earlier ones of its type. Labelled blocks are keyed by label, and others form a list.
-fn join(entries: &mut BTreeMap<String, Entry>, key: &str, entry: Entry, labelled: bool) {
+fn merge_block(entries: &mut BTreeMap<String, Entry>, key: &str, entry: Entry, labelled: bool) {
     let Some(existing) = entries.get_mut(key) else {
         entries.insert(key.to_owned(), entry);
         return;
@@ -114,7 +118,7 @@ fn join(entries: &mut BTreeMap<String, Entry>, key: &str, entry: Entry, labelled
     match (&mut existing.node, entry.node) {
         (Node::Block(old), Node::Block(new)) if labelled => {
             for (label, inner) in new {
-                join(old, &label, inner, false);
+                merge_block(old, &label, inner, false);
             }
         }
         (Node::List(list), node) => list.push(Entry { position: entry.position, node }),

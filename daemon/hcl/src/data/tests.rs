@@ -2,24 +2,24 @@
 
 use super::*;
 
-fn shown(node: &Node) -> String {
+fn render(node: &Node) -> String {
     match node {
         Node::Block(block) => {
-            let items = block.iter().map(|(key, entry)| format!("{key}={}", shown(&entry.node)));
+            let items = block.iter().map(|(key, entry)| format!("{key}={}", render(&entry.node)));
             format!("{{{}}}", items.collect::<Vec<_>>().join(" "))
         }
         Node::List(list) => {
-            let items = list.iter().map(|entry| shown(&entry.node));
+            let items = list.iter().map(|entry| render(&entry.node));
             format!("[{}]", items.collect::<Vec<_>>().join(" "))
         }
         Node::Null => "null".to_owned(),
-        other => other.shown(),
+        other => other.describe(),
     }
 }
-fn read(text: &str) -> String {
+fn parse_and_render(text: &str) -> String {
     match parse("a.hcl", text) {
-        Ok(block) => shown(&Node::Block(block)),
-        Err(problem) => problem.to_string(),
+        Ok(block) => render(&Node::Block(block)),
+        Err(error) => error.to_string(),
     }
 }
 
@@ -44,7 +44,7 @@ fn common_nomad_configuration_syntax_is_parsed() {
         ("a = [{ b = 1 }, { b = 2 }]", "{a=[{b=1} {b=2}]}"),
         ("a = null\r\nb = true\r\n", "{a=null b=true}"),
     ] {
-        assert_eq!(read(text), expected, "{text}");
+        assert_eq!(parse_and_render(text), expected, "{text}");
     }
 }
 
@@ -70,15 +70,15 @@ fn syntax_errors_have_their_position() {
         ("a = <<EOF\nx\n", "a.hcl:1:5: invalid HCL: this heredoc has no closing EOF line"),
         ("/* a", "a.hcl:1:1: invalid HCL: this comment is never closed"),
     ] {
-        let found = read(text);
+        let found = parse_and_render(text);
         assert!(found.starts_with(expected), "{text}\n{found}");
     }
 }
 
 #[test]
-fn a_secret_without_quotes_is_not_shown() {
+fn errors_do_not_quote_an_unquoted_secret() {
     for secret in ["7g8StVXbQJ0gPvMd9o7yrg==", "cg8StVXbQJ0gPvMd9o7yrg=="] {
-        let found = read(&format!("encrypt = {secret}"));
+        let found = parse_and_render(&format!("encrypt = {secret}"));
         assert!(found.starts_with("a.hcl:1:11: ") && !found.contains("StVXb"), "{found}");
     }
 }
@@ -86,46 +86,46 @@ fn a_secret_without_quotes_is_not_shown() {
 #[test]
 fn deep_nesting_is_refused() {
     for text in ["a { ".repeat(5000), format!("a = {}", "[".repeat(5000)), format!("a = {}", "{ b = ".repeat(5000))] {
-        assert!(read(&text).contains("nested more than"), "{}", read(&text));
+        assert!(parse_and_render(&text).contains("nested more than"), "{}", parse_and_render(&text));
     }
 }
 
 #[test]
 fn both_parsers_give_the_same_tree() {
-    let modern = "a = \"x\\ty\"\nb = -2\nc \"l\" {\n  d = [1, { e = true }]\n}\nf = <<-EOF\n  one\n\n   two\n  EOF\n";
-    assert!(native::parse_body(modern).is_ok());
-    let old = format!("\"z\" = 1\n{modern}");
-    assert!(native::parse_body(&old).is_err());
-    assert_eq!(read(&old), read(&format!("z = 1\n{modern}")));
-    assert_eq!(read(&modern.replace('\n', "\r\n")), read(modern));
-    assert_eq!(read(&format!("# comment\n{modern}").replace('\n', "\r")), read(modern));
+    let hcl2 = "a = \"x\\ty\"\nb = -2\nc \"l\" {\n  d = [1, { e = true }]\n}\nf = <<-EOF\n  one\n\n   two\n  EOF\n";
+    assert!(native::parse_body(hcl2).is_ok());
+    let hcl1_text = format!("\"z\" = 1\n{hcl2}");
+    assert!(native::parse_body(&hcl1_text).is_err());
+    assert_eq!(parse_and_render(&hcl1_text), parse_and_render(&format!("z = 1\n{hcl2}")));
+    assert_eq!(parse_and_render(&hcl2.replace('\n', "\r\n")), parse_and_render(hcl2));
+    assert_eq!(parse_and_render(&format!("# comment\n{hcl2}").replace('\n', "\r")), parse_and_render(hcl2));
 }
 
 #[test]
-fn interpolations_stay_as_they_are_written() {
-    assert_eq!(read("a = \"$${x} ${y} %%{z}\""), r#"{a="$${x} ${y} %%{z}"}"#);
+fn interpolations_are_preserved_verbatim() {
+    assert_eq!(parse_and_render("a = \"$${x} ${y} %%{z}\""), r#"{a="$${x} ${y} %%{z}"}"#);
 }
 
 #[test]
-fn numbers_can_be_kept_as_they_are_written() {
-    let block = parse_with("a.hcl", "a = 1.10\nb = 0123\nc = 12345678901234567891", Numbers::AsWritten).unwrap();
-    assert_eq!(shown(&Node::Block(block)), r#"{a="1.10" b="0123" c="12345678901234567891"}"#);
+fn numbers_can_be_preserved_verbatim() {
+    let block = parse_with("a.hcl", "a = 1.10\nb = 0123\nc = 12345678901234567891", NumberMode::AsWritten).unwrap();
+    assert_eq!(render(&Node::Block(block)), r#"{a="1.10" b="0123" c="12345678901234567891"}"#);
 }
 
 #[test]
 fn json_values_have_positions_and_repeated_objects_merge() {
     let text = "{\"a\": {\"b\": [1, \"]\", null]},\n  \"c\": true, \"a\": {\"d\": -2.5}}";
-    assert_eq!(read(text), r#"{a={b=[1 "]" null] d=-2.5} c=true}"#);
+    assert_eq!(parse_and_render(text), r#"{a={b=[1 "]" null] d=-2.5} c=true}"#);
     assert_eq!(parse("a.json", text).unwrap()["c"].position.to_string(), "a.json:2:3");
 }
 
 #[test]
 fn a_lone_cr_ends_a_comment_in_a_file_with_mixed_line_ends() {
-    assert_eq!(read("a = 1\n# comment\rb = 2\nc = 3\n"), "{a=1 b=2 c=3}");
+    assert_eq!(parse_and_render("a = 1\n# comment\rb = 2\nc = 3\n"), "{a=1 b=2 c=3}");
 }
 
 #[test]
-fn invisible_and_typographic_characters_are_named() {
+fn errors_name_invisible_and_typographic_characters() {
     for (text, expected) in [
         ("a = \"x\u{201d}\n", "curly quote"),
         ("a = 1\n\u{feff}b = 2\n", "byte order mark"),
@@ -133,6 +133,6 @@ fn invisible_and_typographic_characters_are_named() {
         ("{\"a\": \u{201c}x\u{201d}}", "curly quote"),
         ("{\"a\": \"x\u{201d}\n}", "curly quote"),
     ] {
-        assert!(read(text).contains(expected), "{}", read(text));
+        assert!(parse_and_render(text).contains(expected), "{}", parse_and_render(text));
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Token<'a> {
 }
 
 impl Token<'_> {
-    pub fn is(&self, symbol: &str) -> bool {
+    pub fn is_symbol(&self, symbol: &str) -> bool {
         self.kind == Kind::Symbol && self.text == symbol
     }
 
@@ -54,17 +54,17 @@ impl Token<'_> {
 
 const LONG_SYMBOLS: [&str; 9] = ["...", "==", "!=", "<=", ">=", "&&", "||", "=>", "::"];
 
-pub(super) fn tokens(source: &str, syntax: Syntax) -> Vec<Token<'_>> {
-    let mut lexer = Lexer { source, syntax, at: 0, tokens: Vec::new() };
-    lexer.code(false);
-    lexer.tokens
+pub(super) fn tokenize(source: &str, syntax: Syntax) -> Vec<Token<'_>> {
+    let mut lexer = Lexer { source, syntax, pos: 0, output: Vec::new() };
+    lexer.lex_code(false);
+    lexer.output
 }
 
 struct Lexer<'a> {
     source: &'a str,
     syntax: Syntax,
-    at: usize,
-    tokens: Vec<Token<'a>>,
+    pos: usize,
+    output: Vec<Token<'a>>,
 }
 
 fn length_while(text: &str, accept: impl Fn(char) -> bool) -> usize {
@@ -76,7 +76,7 @@ fn line_length(text: &str) -> usize {
     text.split_once('\n').map_or(text.len(), |(line, _)| line.strip_suffix('\r').unwrap_or(line).len())
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '-') || !c.is_ascii()
 }
 
@@ -95,16 +95,16 @@ fn number_length(text: &str) -> usize {
 
 /// The length of an HCL1 string, in whose `${ }` quotes and escapes have no meaning.
 fn hcl1_string_length(text: &str) -> usize {
-    let (bytes, mut at, mut braces) = (text.as_bytes(), 1, 0_usize);
-    while let Some(byte) = bytes.get(at) {
+    let (bytes, mut pos, mut braces) = (text.as_bytes(), 1, 0_usize);
+    while let Some(byte) = bytes.get(pos) {
         match byte {
-            b'"' if braces == 0 => return at + 1,
-            b'\\' if braces == 0 => at += 1,
-            b'{' if braces > 0 || bytes[at - 1] == b'$' => braces += 1,
+            b'"' if braces == 0 => return pos + 1,
+            b'\\' if braces == 0 => pos += 1,
+            b'{' if braces > 0 || bytes[pos - 1] == b'$' => braces += 1,
             b'}' if braces > 0 => braces -= 1,
             _ => {}
         }
-        at += 1;
+        pos += 1;
     }
     text.len()
 }
@@ -120,100 +120,101 @@ fn hcl1_heredoc_length(text: &str) -> usize {
 
 impl<'a> Lexer<'a> {
     fn rest(&self) -> &'a str {
-        &self.source[self.at..]
+        &self.source[self.pos..]
     }
 
-    fn take(&mut self, kind: Kind, length: usize) {
+    fn emit(&mut self, kind: Kind, length: usize) {
         if length > 0 {
-            self.tokens.push(Token { kind, text: &self.rest()[..length], offset: self.at });
-            self.at += length;
+            self.output.push(Token { kind, text: &self.rest()[..length], offset: self.pos });
+            self.pos += length;
         }
     }
 
     /// Reads code up to the end of the file or of the enclosing template sequence. The parser has already bounded the
     /// nesting.
-    fn code(&mut self, in_sequence: bool) {
+    fn lex_code(&mut self, in_sequence: bool) {
         let is_hcl1 = self.syntax == Syntax::Hcl1;
         let mut braces = 0_usize;
         while let Some(c) = self.rest().chars().next() {
             let rest = self.rest();
             match c {
-                '\n' => self.take(Kind::Newline, 1),
-                '\r' if rest.starts_with("\r\n") => self.take(Kind::Newline, 2),
-                _ if c.is_whitespace() => self.at += c.len_utf8(),
-                _ if c == '#' || rest.starts_with("//") => self.take(Kind::LineComment, line_length(rest)),
+                '\n' => self.emit(Kind::Newline, 1),
+                '\r' if rest.starts_with("\r\n") => self.emit(Kind::Newline, 2),
+                _ if c.is_whitespace() => self.pos += c.len_utf8(),
+                _ if c == '#' || rest.starts_with("//") => self.emit(Kind::LineComment, line_length(rest)),
                 _ if rest.starts_with("/*") => {
-                    self.take(Kind::BlockComment, rest[2..].find("*/").map_or(rest.len(), |end| end + 4));
+                    self.emit(Kind::BlockComment, rest[2..].find("*/").map_or(rest.len(), |end| end + 4));
                 }
-                '"' if is_hcl1 => self.take(Kind::Word, hcl1_string_length(rest)),
+                '"' if is_hcl1 => self.emit(Kind::Word, hcl1_string_length(rest)),
                 '"' => {
-                    self.take(Kind::TextStart, 1);
-                    self.text(None);
+                    self.emit(Kind::TextStart, 1);
+                    self.lex_text(None);
                 }
-                _ if rest.starts_with("<<") && is_hcl1 => self.take(Kind::Word, hcl1_heredoc_length(rest)),
+                _ if rest.starts_with("<<") && is_hcl1 => self.emit(Kind::Word, hcl1_heredoc_length(rest)),
                 _ if rest.starts_with("<<") => {
                     let head = &rest[..line_length(rest)];
-                    self.take(Kind::TextStart, head.len());
-                    self.text(Some(head[2..].strip_prefix('-').unwrap_or(&head[2..])));
+                    self.emit(Kind::TextStart, head.len());
+                    self.lex_text(Some(head[2..].strip_prefix('-').unwrap_or(&head[2..])));
                 }
-                '}' if in_sequence && braces == 0 => return self.take(Kind::SequenceEnd, 1),
-                '~' if in_sequence && rest.starts_with("~}") => return self.take(Kind::SequenceEnd, 2),
+                '}' if in_sequence && braces == 0 => return self.emit(Kind::SequenceEnd, 1),
+                '~' if in_sequence && rest.starts_with("~}") => return self.emit(Kind::SequenceEnd, 2),
                 '{' | '}' => {
                     braces = if c == '{' { braces + 1 } else { braces.saturating_sub(1) };
-                    self.take(Kind::Symbol, 1);
+                    self.emit(Kind::Symbol, 1);
                 }
-                _ if is_hcl1 && (is_word(c) || matches!(c, '.' | '+')) => {
-                    let length = length_while(rest, |c| (is_word(c) || matches!(c, '.' | '+')) && !c.is_whitespace());
-                    self.take(Kind::Word, length);
+                _ if is_hcl1 && (is_word_char(c) || matches!(c, '.' | '+')) => {
+                    let length =
+                        length_while(rest, |c| (is_word_char(c) || matches!(c, '.' | '+')) && !c.is_whitespace());
+                    self.emit(Kind::Word, length);
                 }
-                '0'..='9' => self.take(Kind::Number, number_length(rest)),
-                _ if is_word(c) && c != '-' => self.take(Kind::Word, length_while(rest, is_word)),
+                '0'..='9' => self.emit(Kind::Number, number_length(rest)),
+                _ if is_word_char(c) && c != '-' => self.emit(Kind::Word, length_while(rest, is_word_char)),
                 _ => {
-                    let long = LONG_SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
-                    self.take(Kind::Symbol, long.map_or(1, |symbol| symbol.len()));
+                    let long_symbol = LONG_SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
+                    self.emit(Kind::Symbol, long_symbol.map_or(1, |symbol| symbol.len()));
                 }
             }
         }
     }
 
     /// Reads the inside and the end of a string, or of the heredoc that `tag` ends.
-    fn text(&mut self, tag: Option<&str>) {
+    fn lex_text(&mut self, tag: Option<&str>) {
         let mut length = 0;
         loop {
-            let ahead = &self.rest().as_bytes()[length..];
-            let end = match (ahead, tag) {
+            let remaining = &self.rest().as_bytes()[length..];
+            let end = match (remaining, tag) {
                 ([], _) => Some(0),
                 ([b'"', ..], None) => Some(1),
                 ([b'\n', ..], Some(tag)) => {
                     let line = &self.rest()[length + 1..];
                     let after = line.trim_start_matches([' ', '\t']).strip_prefix(tag);
-                    after.filter(|after| !after.starts_with(is_word)).map(|after| 1 + line.len() - after.len())
+                    after.filter(|after| !after.starts_with(is_word_char)).map(|after| 1 + line.len() - after.len())
                 }
                 _ => None,
             };
             if let Some(end) = end {
-                self.take(Kind::Text, length);
-                return self.take(Kind::TextEnd, end);
+                self.emit(Kind::Text, length);
+                return self.emit(Kind::TextEnd, end);
             }
-            match ahead {
+            match remaining {
                 [b'\\', _, ..] if tag.is_none() => length += 2,
                 [b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..] => length += 3,
                 [b'$' | b'%', b'{', ..] => {
-                    self.take(Kind::Text, std::mem::take(&mut length));
-                    self.sequence();
+                    self.emit(Kind::Text, std::mem::take(&mut length));
+                    self.lex_sequence();
                 }
                 _ => length += 1,
             }
         }
     }
 
-    fn sequence(&mut self) {
-        let (first, start) = (self.tokens.len(), self.at);
-        self.take(Kind::SequenceStart, if self.rest()[2..].starts_with('~') { 3 } else { 2 });
-        self.code(true);
-        if self.syntax != Syntax::Job || is_runtime_variable(&self.tokens[first..]) {
-            self.tokens.truncate(first);
-            self.tokens.push(Token { kind: Kind::Text, text: &self.source[start..self.at], offset: start });
+    fn lex_sequence(&mut self) {
+        let (first, start) = (self.output.len(), self.pos);
+        self.emit(Kind::SequenceStart, if self.rest()[2..].starts_with('~') { 3 } else { 2 });
+        self.lex_code(true);
+        if self.syntax != Syntax::Job || is_runtime_variable(&self.output[first..]) {
+            self.output.truncate(first);
+            self.output.push(Token { kind: Kind::Text, text: &self.source[start..self.pos], offset: start });
         }
     }
 }
@@ -221,6 +222,7 @@ impl<'a> Lexer<'a> {
 /// Whether a sequence is a name such as `${attr.kernel.name}`, which is copied into the job with its spaces.
 fn is_runtime_variable(sequence: &[Token<'_>]) -> bool {
     let [start, root, next, ..] = sequence else { return false };
-    let is_name = root.kind == Kind::Word && (next.is(".") || next.is("[") || next.kind == Kind::SequenceEnd);
+    let is_name =
+        root.kind == Kind::Word && (next.is_symbol(".") || next.is_symbol("[") || next.kind == Kind::SequenceEnd);
     start.text.starts_with('$') && is_name && !matches!(root.text, "var" | "local")
 }

@@ -3,13 +3,13 @@
 use super::format;
 
 #[track_caller]
-fn assert_formats(given: &str, expected: &str) {
-    assert_eq!(format("x.hcl", given).unwrap(), expected);
+fn assert_formats(input: &str, expected: &str) {
+    assert_eq!(format("x.hcl", input).unwrap(), expected);
     assert_eq!(format("x.hcl", expected).unwrap(), expected);
 }
 
 #[test]
-fn blocks_are_indented_and_neighbouring_values_and_comments_aligned() {
+fn indents_blocks_and_aligns_adjacent_values_and_comments() {
     assert_formats(
         "job   \"a\"{\n\ttype=\"batch\" # kind\n      priority=5 // low\n  \nmeta={\nä=1\n}\n/* a\n  b */\nport \"x\"{ }\n}",
         "job \"a\" {\n  type     = \"batch\" # kind\n  priority = 5       // low\n\n  meta = {\n    ä = 1\n  }\n  /* a\n  b */\n  port \"x\" {}\n}",
@@ -19,13 +19,13 @@ fn blocks_are_indented_and_neighbouring_values_and_comments_aligned() {
 
 #[test]
 fn expressions_get_canonical_spacing() {
-    for (given, expected) in [
+    for (input, expected) in [
         ("[ 1,-2 ,a -3, ! b ]", "[1, -2, a - 3, !b]"),
         ("f ( a . b [ 0 ] , c ... )", "f(a.b[0], c...)"),
         ("{for k,v in[1e-3]:k=>v if k!=1}", "{ for k, v in [1e-3] : k => v if k != 1 }"),
         ("a?b:c", "a ? b : c"),
     ] {
-        assert_formats(&format!("x={given}\n"), &format!("x = {expected}\n"));
+        assert_formats(&format!("x={input}\n"), &format!("x = {expected}\n"));
     }
 }
 

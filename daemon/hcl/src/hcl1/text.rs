@@ -1,31 +1,31 @@
 //! Strings and heredocs of HCL1.
 
-use super::{Grammar, Reader};
+use super::{Grammar, Parser};
 use crate::diagnostic::ParseResult;
 
-impl Reader<'_> {
+impl Parser<'_> {
     /// Reads a string in double quotes. Inside of `${ }`, quotes and escapes are left alone.
     pub(super) fn string(&mut self) -> ParseResult<String> {
-        let opened_at = self.at;
-        self.at += 1;
+        let opened_at = self.pos;
+        self.pos += 1;
         let mut text = String::new();
         let mut braces = 0_usize;
         loop {
             let Some(c) = self.peek() else {
                 return self.problem(opened_at, "Unterminated string", "this string is never closed");
             };
-            let at = self.at;
-            self.at += c.len_utf8();
+            let offset = self.pos;
+            self.pos += c.len_utf8();
             match c {
                 '"' if braces == 0 => return Ok(text),
                 '\n' if braces == 0 => {
                     return self.problem(opened_at, "Unterminated string", "this string is not closed on its line");
                 }
                 '\\' if braces == 0 => {
-                    text.push(self.escape(at)?);
+                    text.push(self.escape(offset)?);
                     continue;
                 }
-                '{' if braces > 0 || self.source[..at].ends_with('$') => braces += 1,
+                '{' if braces > 0 || self.source[..offset].ends_with('$') => braces += 1,
                 '}' if braces > 0 => braces -= 1,
                 _ => {}
             }
@@ -34,9 +34,9 @@ impl Reader<'_> {
     }
 
     /// Reads an escape sequence, given the offset of its backslash.
-    fn escape(&mut self, at: usize) -> ParseResult<char> {
-        let Some(c) = self.peek() else { return self.invalid(at, "this escape sequence is incomplete") };
-        self.at += c.len_utf8();
+    fn escape(&mut self, offset: usize) -> ParseResult<char> {
+        let Some(c) = self.peek() else { return self.invalid(offset, "this escape sequence is incomplete") };
+        self.pos += c.len_utf8();
         let digits = match (c, self.grammar) {
             ('n', _) => return Ok('\n'),
             ('t', _) => return Ok('\t'),
@@ -50,25 +50,27 @@ impl Reader<'_> {
             ('u', _) => 4,
             ('U', _) => 8,
             _ => {
-                let shown = c.escape_debug();
-                return self
-                    .invalid(at, format_args!("\\{shown} is not a valid escape sequence; write \\\\ for a backslash"));
+                let printable = c.escape_debug();
+                return self.invalid(
+                    offset,
+                    format_args!("\\{printable} is not a valid escape sequence; write \\\\ for a backslash"),
+                );
             }
         };
         let code = self.rest().get(..digits).and_then(|hex| u32::from_str_radix(hex, 16).ok());
         let Some(escaped) = code.and_then(char::from_u32) else {
             return self.invalid(
-                at,
+                offset,
                 format_args!("\\{c} must be followed by {digits} hexadecimal digits that encode a character"),
             );
         };
-        self.at += digits;
+        self.pos += digits;
         Ok(escaped)
     }
 
     /// Reads `<<WORD`, lines, `WORD`. With `<<-`, the indentation that the lines share is removed.
     pub(super) fn heredoc(&mut self) -> ParseResult<String> {
-        let opened_at = self.at;
+        let opened_at = self.pos;
         let rest = &self.rest()[2..];
         let (indented, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
         let (head, mut body) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -85,7 +87,7 @@ impl Reader<'_> {
         while !body.is_empty() {
             let (line, next) = body.split_once('\n').unwrap_or((body, ""));
             if line.trim() == tag {
-                self.at = self.source.len() - body.len() + line.len();
+                self.pos = self.source.len() - body.len() + line.len();
                 let indent_lines = lines.iter().filter(|line| self.grammar == Grammar::Job || !line.trim().is_empty());
                 let common_indent =
                     indent_lines.map(|line| line.len() - line.trim_start_matches([' ', '\t']).len()).min();

@@ -10,7 +10,7 @@ use hcl::edit::Span as _;
 use hcl::edit::template::{Directive, Element, ForDirective, IfDirective, Interpolation, Strip, Template};
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use super::Lower;
+use super::Lowerer;
 use crate::diagnostic::ParseResult;
 use crate::tree::{Kind, Part, TemplateFor};
 
@@ -22,7 +22,7 @@ pub(super) enum Form {
 }
 
 /// An element of a flattened template.
-enum Piece<'e> {
+enum Segment<'e> {
     Text(String),
     Value(&'e Interpolation, Option<std::ops::Range<usize>>),
     If(&'e IfDirective),
@@ -32,7 +32,7 @@ enum Piece<'e> {
     EndFor(Strip),
 }
 
-impl Piece<'_> {
+impl Segment<'_> {
     fn strip(&self) -> Strip {
         match self {
             Self::Text(_) => Strip::None,
@@ -44,19 +44,19 @@ impl Piece<'_> {
     }
 }
 
-impl Lower<'_> {
+impl Lowerer<'_> {
     pub(super) fn template(&self, template: &Template, form: Form) -> ParseResult<Kind> {
-        let mut pieces = Vec::new();
-        self.flatten(template, form, &mut pieces);
-        if let [Piece::Value(value, range)] = &*pieces {
-            return Ok(self.interpolated(value, range.clone())?.kind);
+        let mut segments = Vec::new();
+        self.flatten(template, form, &mut segments);
+        if let [Segment::Value(value, range)] = &*segments {
+            return Ok(self.interpolation(value, range.clone())?.kind);
         }
-        strip(&mut pieces);
+        strip(&mut segments);
         if form == Form::IndentedHeredoc {
-            unindent(&mut pieces);
+            unindent(&mut segments);
         }
-        let mut pieces = pieces.into_iter();
-        let mut parts = self.parts(&mut pieces)?.0;
+        let mut segments = segments.into_iter();
+        let mut parts = self.parts(&mut segments)?.0;
         match &mut *parts {
             [] => Ok(Kind::Text(Arc::from(""))),
             [Part::Text(text)] => Ok(Kind::Text(Arc::from(text.as_str()))),
@@ -64,30 +64,32 @@ impl Lower<'_> {
         }
     }
 
-    fn flatten<'e>(&self, template: &'e Template, form: Form, pieces: &mut Vec<Piece<'e>>) {
+    fn flatten<'e>(&self, template: &'e Template, form: Form, segments: &mut Vec<Segment<'e>>) {
         for element in template {
             match element {
-                Element::Literal(text) if form == Form::Quoted => pieces.push(Piece::Text(text.as_str().to_owned())),
+                Element::Literal(text) if form == Form::Quoted => {
+                    segments.push(Segment::Text(text.as_str().to_owned()))
+                }
                 // Use the source text, because hcl-rs has already removed the indent by different rules.
                 Element::Literal(text) => {
                     let raw = self.slice(text.span()).replace("$${", "${").replace("%%{", "%{");
-                    pieces.extend(raw.split_inclusive('\n').map(|line| Piece::Text(line.to_owned())));
+                    segments.extend(raw.split_inclusive('\n').map(|line| Segment::Text(line.to_owned())));
                 }
-                Element::Interpolation(value) => pieces.push(Piece::Value(value, value.span())),
+                Element::Interpolation(value) => segments.push(Segment::Value(value, value.span())),
                 Element::Directive(directive) => match &**directive {
                     Directive::If(directive) => {
-                        pieces.push(Piece::If(directive));
-                        self.flatten(&directive.if_expr.template, form, pieces);
-                        if let Some(other) = &directive.else_expr {
-                            pieces.push(Piece::Else(other.strip));
-                            self.flatten(&other.template, form, pieces);
+                        segments.push(Segment::If(directive));
+                        self.flatten(&directive.if_expr.template, form, segments);
+                        if let Some(else_branch) = &directive.else_expr {
+                            segments.push(Segment::Else(else_branch.strip));
+                            self.flatten(&else_branch.template, form, segments);
                         }
-                        pieces.push(Piece::EndIf(directive.endif_expr.strip));
+                        segments.push(Segment::EndIf(directive.endif_expr.strip));
                     }
                     Directive::For(directive) => {
-                        pieces.push(Piece::For(directive));
-                        self.flatten(&directive.for_expr.template, form, pieces);
-                        pieces.push(Piece::EndFor(directive.endfor_expr.strip));
+                        segments.push(Segment::For(directive));
+                        self.flatten(&directive.for_expr.template, form, segments);
+                        segments.push(Segment::EndFor(directive.endfor_expr.strip));
                     }
                 },
             }
@@ -95,7 +97,7 @@ impl Lower<'_> {
     }
 
     /// Converts an interpolation. A runtime variable keeps the text between its braces verbatim, for the client.
-    fn interpolated(
+    fn interpolation(
         &self,
         value: &Interpolation,
         range: Option<std::ops::Range<usize>>,
@@ -113,28 +115,31 @@ impl Lower<'_> {
     }
 
     /// Builds the parts up to the segment that ends this level, which is returned too.
-    fn parts<'e>(&self, pieces: &mut impl Iterator<Item = Piece<'e>>) -> ParseResult<(Vec<Part>, Option<Piece<'e>>)> {
+    fn parts<'e>(
+        &self,
+        segments: &mut impl Iterator<Item = Segment<'e>>,
+    ) -> ParseResult<(Vec<Part>, Option<Segment<'e>>)> {
         let mut parts: Vec<Part> = Vec::new();
-        while let Some(piece) = pieces.next() {
-            match piece {
-                Piece::Text(text) => match parts.last_mut() {
-                    Some(Part::Text(before)) => before.push_str(&text),
+        while let Some(segment) = segments.next() {
+            match segment {
+                Segment::Text(text) => match parts.last_mut() {
+                    Some(Part::Text(previous)) => previous.push_str(&text),
                     _ if text.is_empty() => {}
                     _ => parts.push(Part::Text(text)),
                 },
-                Piece::Value(value, range) => parts.push(Part::Value(self.interpolated(value, range)?)),
-                Piece::If(directive) => {
+                Segment::Value(value, range) => parts.push(Part::Value(self.interpolation(value, range)?)),
+                Segment::If(directive) => {
                     let condition = self.expression(&directive.if_expr.cond_expr)?;
-                    let (then_parts, end) = self.parts(pieces)?;
+                    let (then_parts, end) = self.parts(segments)?;
                     let else_parts =
-                        if matches!(end, Some(Piece::Else(_))) { self.parts(pieces)?.0 } else { Vec::new() };
+                        if matches!(end, Some(Segment::Else(_))) { self.parts(segments)?.0 } else { Vec::new() };
                     parts.push(Part::If(condition, then_parts, else_parts));
                 }
-                Piece::For(directive) => {
+                Segment::For(directive) => {
                     let form = &directive.for_expr;
                     let collection = self.expression(&form.collection_expr)?;
                     let key_name = form.key_var.as_ref().map(|name| Arc::from(name.as_str()));
-                    let body = self.parts(pieces)?.0;
+                    let body = self.parts(segments)?.0;
                     parts.push(Part::For(TemplateFor {
                         key_name,
                         value_name: Arc::from(form.value_var.as_str()),
@@ -149,16 +154,16 @@ impl Lower<'_> {
     }
 }
 
-fn strip(pieces: &mut [Piece<'_>]) {
-    for at in 0..pieces.len() {
-        let strip = pieces[at].strip();
+fn strip(segments: &mut [Segment<'_>]) {
+    for index in 0..segments.len() {
+        let strip = segments[index].strip();
         if strip.strip_start()
-            && let Some(Piece::Text(text)) = at.checked_sub(1).and_then(|at| pieces.get_mut(at))
+            && let Some(Segment::Text(text)) = index.checked_sub(1).and_then(|index| segments.get_mut(index))
         {
             text.truncate(text.trim_end().len());
         }
         if strip.strip_end()
-            && let Some(Piece::Text(text)) = pieces.get_mut(at + 1)
+            && let Some(Segment::Text(text)) = segments.get_mut(index + 1)
         {
             *text = text.trim_start().to_owned();
         }
@@ -166,13 +171,13 @@ fn strip(pieces: &mut [Piece<'_>]) {
 }
 
 /// Removes the indent that all lines share.
-fn unindent(pieces: &mut [Piece<'_>]) {
+fn unindent(segments: &mut [Segment<'_>]) {
     let indent_width = |text: &str| text[..text.len() - text.trim_start().len()].graphemes(true).count();
     let mut min_indent = usize::MAX;
     let mut lines = Vec::new();
     let mut at_line_start = true;
-    for (at, piece) in pieces.iter().enumerate() {
-        let Piece::Text(text) = piece else {
+    for (index, segment) in segments.iter().enumerate() {
+        let Segment::Text(text) = segment else {
             if std::mem::take(&mut at_line_start) {
                 min_indent = 0;
             }
@@ -180,12 +185,12 @@ fn unindent(pieces: &mut [Piece<'_>]) {
         };
         if std::mem::take(&mut at_line_start) && !(text.trim().is_empty() && text.ends_with('\n')) {
             min_indent = min_indent.min(indent_width(text));
-            lines.push(at);
+            lines.push(index);
         }
         at_line_start = text.ends_with('\n');
     }
-    for at in lines {
-        if let Some(Piece::Text(text)) = pieces.get_mut(at) {
+    for index in lines {
+        if let Some(Segment::Text(text)) = segments.get_mut(index) {
             let strip_length: usize = text.graphemes(true).take(min_indent).map(str::len).sum();
             text.drain(..strip_length);
         }

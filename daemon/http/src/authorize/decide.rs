@@ -21,8 +21,8 @@ pub(crate) struct Subject {
 }
 
 /// Nomad's "Permission denied" error, followed by the missing permission.
-pub(crate) fn denied(needed: impl Display) -> ApiError {
-    ApiError::forbidden(format!("Permission denied: this needs {needed}"))
+pub(crate) fn denied(required: impl Display) -> ApiError {
+    ApiError::forbidden(format!("Permission denied: this needs {required}"))
 }
 
 pub(super) fn describe_capabilities(capabilities: AnyOf) -> String {
@@ -33,12 +33,12 @@ pub(super) fn describe_capabilities(capabilities: AnyOf) -> String {
 pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) -> Result<(), ApiError> {
     let (acl, Subject { namespace, job, name }) = (&*caller.acl, subject);
     let require_that =
-        |allowed: bool, needed: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(needed)) };
+        |allowed: bool, required: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(required)) };
     let require_level = |allowed, block: &str, require_level| {
         require_that(allowed, format_args!("{block} {{ policy = \"{require_level}\" }}"))
     };
     let require_in_any_namespace = |capabilities: AnyOf| {
-        let allowed = capabilities.iter().any(|capability| acl.allows_in_some_namespace(*capability));
+        let allowed = capabilities.iter().any(|capability| acl.allows_in_any_namespace(*capability));
         require_that(allowed, format_args!("{}", describe_capabilities(capabilities)))
     };
     match rule {
@@ -47,7 +47,7 @@ pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) ->
         Access::Management => Err(denied("a management token")),
         Access::List(capabilities) if *namespace == "*" => require_in_any_namespace(capabilities),
         Access::InBody(capabilities) => require_in_any_namespace(capabilities),
-        Access::Namespace(capabilities) | Access::List(capabilities) | Access::Of(_, capabilities) => {
+        Access::Namespace(capabilities) | Access::List(capabilities) | Access::OnObject(_, capabilities) => {
             caller.require(namespace, capabilities)
         }
         Access::Services if acl.workload().is_some() => Ok(()),
@@ -59,22 +59,24 @@ pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) ->
         }
         Access::AllocationData => caller.require(namespace, &[Capability::ReadFs]),
         Access::Exec => caller.require(namespace, &[Capability::AllocExec]),
-        Access::Variables => require_that(acl.allows_some_variable("*"), format_args!("a variables rule")),
-        Access::Kv => require_that(acl.allows_some_kv(), format_args!("a kv rule")),
+        Access::Variables => require_that(acl.allows_any_variable("*"), format_args!("a variables rule")),
+        Access::Kv => require_that(acl.allows_any_kv(), format_args!("a kv rule")),
         Access::NamedNamespace => {
-            require_that(acl.allows_seeing_namespace(name), format_args!("some capability in namespace {name:?}"))
+            require_that(acl.is_namespace_visible(name), format_args!("some capability in namespace {name:?}"))
         }
         Access::NodeOrSelf(_) if caller.grant.node.is_some_and(|node| name.parse() == Ok(node)) => Ok(()),
-        Access::Node(needed) | Access::NodeOrSelf(needed) => require_level(acl.allows_node(needed), "node", needed),
-        Access::Agent(needed) => require_level(acl.allows_agent(needed), "agent", needed),
-        Access::Operator(needed) => require_level(acl.allows_operator(needed), "operator", needed),
-        Access::Plugin(needed) => require_level(acl.allows_plugin(needed), "plugin", needed),
-        Access::NodePool(needed) => require_that(
-            acl.allows_node_pool(name, needed),
-            format_args!("the capability {needed} on node pool {name:?}"),
+        Access::Node(required) | Access::NodeOrSelf(required) => {
+            require_level(acl.allows_node(required), "node", required)
+        }
+        Access::Agent(required) => require_level(acl.allows_agent(required), "agent", required),
+        Access::Operator(required) => require_level(acl.allows_operator(required), "operator", required),
+        Access::Plugin(required) => require_level(acl.allows_plugin(required), "plugin", required),
+        Access::NodePool(required) => require_that(
+            acl.allows_node_pool(name, required),
+            format_args!("the capability {required} on node pool {name:?}"),
         ),
-        Access::OperatorMay(needed) => {
-            require_that(acl.allows_operator_capability(needed), format_args!("the operator capability {needed}"))
+        Access::OperatorAllows(required) => {
+            require_that(acl.allows_operator_capability(required), format_args!("the operator capability {required}"))
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::error::ApiError;
 use crate::route::AnyOf;
 
 /// The maximum number of names of one indexed host volume that are checked against a token's rules.
-const MAX_COUNT: i64 = 50_000;
+const MAX_INDEXED_VOLUMES: i64 = 50_000;
 
 /// Rejects a job that the caller may not submit. Its namespace must be filled in.
 pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: AnyOf) -> Result<(), ApiError> {
@@ -57,8 +57,10 @@ fn authorize_host_volume(
     };
     let count = if volume.is_per_allocation() && !volume.per_alloc { group.count.unwrap_or(1).max(1) } else { 1 };
     // `job_max_count` may allow more, and a name that is not checked must not be mounted.
-    if count > MAX_COUNT {
-        return Err(denied(format_args!("a management token, for more than {MAX_COUNT} indexed host volumes")));
+    if count > MAX_INDEXED_VOLUMES {
+        return Err(denied(format_args!(
+            "a management token, for more than {MAX_INDEXED_VOLUMES} indexed host volumes"
+        )));
     }
     for index in 0..count.unsigned_abs() {
         // The rule for a `per_alloc` volume names it without its index, as in Nomad.

@@ -14,7 +14,7 @@ use crate::error::ApiError;
 use crate::forward::AgentRole;
 
 /// The maximum length of a token, in bytes.
-const MAX_SECRET: usize = 16 << 10;
+const MAX_SECRET_LENGTH: usize = 16 << 10;
 /// How long a client waits for its servers to resolve a token.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a token that was created a moment ago may take to reach this agent.
@@ -29,7 +29,7 @@ pub struct Authorizer {
 /// The grant of a secret that is valid now, whether ACLs are on or not.
 pub(crate) async fn resolve(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
     let grant = match &app.server {
-        _ if secret.len() > MAX_SECRET => Arc::new(Grant::refused(TokenRefusal::Invalid)),
+        _ if secret.len() > MAX_SECRET_LENGTH => Arc::new(Grant::refused(TokenRefusal::Invalid)),
         Some(server) => {
             let mut grant = server.resolve_token(secret);
             if grant.refusal.is_some()

@@ -17,21 +17,21 @@ use crate::route::Access;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The permission of a request that is still open.
-pub(crate) struct Guard {
+pub(crate) struct PermissionGuard {
     app: App,
     rule: Access,
     subject: Subject,
     caller: Authorization,
 }
 
-impl Guard {
+impl PermissionGuard {
     pub(super) fn new(app: &App, rule: Access, subject: Subject, caller: &Authorization) -> Self {
         Self { app: app.clone(), rule, subject, caller: caller.clone() }
     }
 
     /// Checks the permission again.
     pub(crate) async fn recheck(&self) -> Result<(), ApiError> {
-        let current = authenticate(&self.app, &self.caller.secret).await?;
+        let current = authenticate(&self.app, &self.caller.secret_id).await?;
         if Arc::ptr_eq(&current.grant, &self.caller.grant) || current.grant == self.caller.grant {
             return Ok(());
         }
@@ -45,11 +45,11 @@ impl Guard {
     }
 
     /// Completes when the permission is revoked.
-    pub(crate) async fn revoked(self) -> ApiError {
+    pub(crate) async fn wait_until_revoked(self) -> ApiError {
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
-            if let Err(failure) = self.recheck().await {
-                return failure;
+            if let Err(error) = self.recheck().await {
+                return error;
             }
         }
     }
@@ -60,12 +60,12 @@ impl Guard {
             return response;
         }
         response.map(|body| {
-            let stream_state = Some((body.into_data_stream(), Box::pin(self.revoked())));
+            let stream_state = Some((body.into_data_stream(), Box::pin(self.wait_until_revoked())));
             let chunks = stream::unfold(stream_state, |stream_state| async {
                 let (mut body, mut revoked) = stream_state?;
                 let chunk = tokio::select! {
                     biased;
-                    failure = &mut revoked => return Some((Err(axum::Error::new(failure.to_string())), None)),
+                    error = &mut revoked => return Some((Err(axum::Error::new(error.to_string())), None)),
                     chunk = body.next() => chunk?,
                 };
                 Some((chunk, Some((body, revoked))))

@@ -10,16 +10,16 @@ use nomadd_runtime::log::{Format, Level, Log, Options};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::app::{AgentInfo, Control, Gauge};
+use crate::app::{AgentHandle, AgentInfo, Gauge};
 
-struct NoControl;
+struct MockControl;
 
 #[async_trait]
-impl Control for NoControl {
+impl AgentHandle for MockControl {
     async fn hosts(&self) -> Vec<nomadd_model::Host> {
         Vec::new()
     }
-    fn describe(&self) -> AgentSelf {
+    fn agent_self(&self) -> AgentSelf {
         AgentSelf::default()
     }
     fn members(&self) -> Vec<AgentMember> {
@@ -42,11 +42,11 @@ impl Control for NoControl {
     }
 }
 
-/// A forwarder to one mock server that describes each request, and echoes after an upgrade. The first `refusals`
+/// A forwarder to one mock server that describes each request, and echoes after an upgrade. The first `failed_attempts`
 /// attempts fail.
 struct SingleServer {
-    opened: std::sync::atomic::AtomicUsize,
-    refusals: usize,
+    open_attempts: std::sync::atomic::AtomicUsize,
+    failed_attempts: usize,
     /// Whether the server exits on the next request.
     exits_next: std::sync::atomic::AtomicBool,
 }
@@ -72,8 +72,8 @@ impl Forwarder for SingleServer {
         Err(ForwardError::NoNode(id.to_string()))
     }
     async fn open(&self, _: &Peer) -> Result<Tunnel, ForwardError> {
-        let earlier_attempts = self.opened.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        if earlier_attempts < self.refusals {
+        let earlier_attempts = self.open_attempts.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        if earlier_attempts < self.failed_attempts {
             return Err(ForwardError::Unreachable("a:1".to_owned()));
         }
         let (client_end, mut server_end) = tokio::io::duplex(64 << 10);
@@ -124,8 +124,8 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
     Ok(response)
 }
 
-fn agent(refusals: usize) -> (App, Arc<SingleServer>) {
-    let forwarder = Arc::new(SingleServer { opened: 0.into(), refusals, exits_next: false.into() });
+fn client_agent(failed_attempts: usize) -> (App, Arc<SingleServer>) {
+    let forwarder = Arc::new(SingleServer { open_attempts: 0.into(), failed_attempts, exits_next: false.into() });
     let runtime = Runtime::real(1);
     let info = AgentInfo {
         region: "global".to_owned(),
@@ -152,11 +152,11 @@ fn agent(refusals: usize) -> (App, Arc<SingleServer>) {
         ),
         runtime,
         info: Arc::new(info),
-        control: Arc::new(NoControl),
+        control: Arc::new(MockControl),
         cache: Arc::default(),
-        access: Arc::default(),
+        authorizer: Arc::default(),
         forwarder: Some(Arc::clone(&forwarder) as _),
-        idle: Arc::default(),
+        connection_pool: Arc::default(),
     };
     (app, forwarder)
 }
@@ -175,7 +175,7 @@ async fn exchange(app: &App, head: &str, body: &[u8]) -> String {
 
 #[tokio::test]
 async fn request_and_response_are_forwarded_unchanged() {
-    let (app, forwarder) = agent(2);
+    let (app, forwarder) = client_agent(2);
     let head = format!(
         "PUT /v1/jobs?region=global HTTP/1.1\r\nHost: x\r\nX-Nomad-Token: secret\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         3 << 20
@@ -184,17 +184,17 @@ async fn request_and_response_are_forwarded_unchanged() {
     assert!(response.starts_with("HTTP/1.1 202"), "{response}");
     assert!(response.contains("PUT /v1/jobs?region=global hops=1 token=Some(\"secret\") bytes=3145728"), "{response}");
     assert!(response.contains("7"), "{response}");
-    let opened = || forwarder.opened.load(std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(opened(), 3, "two attempts failed before anything was sent");
+    let open_attempts = || forwarder.open_attempts.load(std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(open_attempts(), 3, "two attempts failed before anything was sent");
     let second = exchange(&app, "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
     assert!(second.contains("GET /v1/nodes hops=1"), "{second}");
-    assert_eq!(opened(), 3, "the connection is reused");
+    assert_eq!(open_attempts(), 3, "the connection is reused");
 }
 
 #[tokio::test]
 async fn a_read_is_retried_when_the_server_exits_and_a_write_is_not() {
     for (method, status) in [("GET", 202), ("PUT", 500)] {
-        let (app, forwarder) = agent(0);
+        let (app, forwarder) = client_agent(0);
         forwarder.exits_next.store(true, std::sync::atomic::Ordering::Relaxed);
         let head = format!("{method} /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         let response = exchange(&app, &head, b"").await;
@@ -204,7 +204,7 @@ async fn a_read_is_retried_when_the_server_exits_and_a_write_is_not() {
 
 #[tokio::test]
 async fn cross_origin_requests_may_only_read() {
-    let (app, _) = agent(0);
+    let (app, _) = client_agent(0);
     for (request_line, origin, status) in [
         ("POST /v1/jobs HTTP/1.1", "http://elsewhere.example", 403),
         ("POST /v1/jobs HTTP/1.1", "null", 403),
@@ -221,10 +221,10 @@ async fn cross_origin_requests_may_only_read() {
 
 /// The forwarder of a follower whose leader accepts a connection and then stops responding, after which another server
 /// is elected.
-struct SilentLeader(std::sync::atomic::AtomicBool);
+struct UnresponsiveLeader(std::sync::atomic::AtomicBool);
 
 #[async_trait]
-impl Forwarder for SilentLeader {
+impl Forwarder for UnresponsiveLeader {
     fn role(&self) -> AgentRole {
         AgentRole::Follower
     }
@@ -233,7 +233,7 @@ impl Forwarder for SilentLeader {
         Ok(Peer::Server(if has_new_leader { "new:1" } else { "old:1" }.to_owned()))
     }
     fn any_server(&self) -> Result<Peer, ForwardError> {
-        Ok(Peer::Here)
+        Ok(Peer::Local)
     }
     fn server(&self, name: &str) -> Result<Peer, ForwardError> {
         Err(ForwardError::UnknownServer(name.to_owned()))
@@ -258,9 +258,9 @@ impl Forwarder for SilentLeader {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_does_not_wait_for_a_leader_that_vanished() {
-    let (mut app, _) = agent(0);
-    app.forwarder = Some(Arc::new(SilentLeader(false.into())));
+async fn a_write_fails_promptly_when_a_deposed_leader_hangs() {
+    let (mut app, _) = client_agent(0);
+    app.forwarder = Some(Arc::new(UnresponsiveLeader(false.into())));
     let head = "PUT /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nConnection: close\r\n\r\n";
     let response = exchange(&app, head, b"{}").await;
     assert!(response.starts_with("HTTP/1.1 500"), "{response}");
@@ -277,7 +277,7 @@ fn an_unavailable_server_is_retried_and_not_reported_as_no_leader() {
 
 #[tokio::test]
 async fn forwarded_requests_and_agent_routes_are_served_locally() {
-    let (app, _) = agent(0);
+    let (app, _) = client_agent(0);
     let local = exchange(&app, "GET /v1/agent/self HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"").await;
     assert!(local.starts_with("HTTP/1.1 200"), "{local}");
     let head = "GET /v1/nodes HTTP/1.1\r\nHost: x\r\nX-Nomad-Forwarded: 2\r\nConnection: close\r\n\r\n";
@@ -286,8 +286,8 @@ async fn forwarded_requests_and_agent_routes_are_served_locally() {
 }
 
 #[tokio::test]
-async fn unimplemented_routes_say_so() {
-    let (app, _) = agent(0);
+async fn unimplemented_routes_return_an_explanatory_error() {
+    let (app, _) = client_agent(0);
     for (request, status, text) in [
         ("GET /v1/acl/identity", "501", "/v1/acl/identity is not implemented"),
         ("GET /v1/client/identity", "501", "/v1/client/identity is not implemented"),
@@ -304,8 +304,8 @@ async fn unimplemented_routes_say_so() {
 }
 
 #[tokio::test]
-async fn a_job_goes_to_its_own_region_when_the_request_names_none() {
-    let (app, _) = agent(0);
+async fn a_job_is_forwarded_to_its_region_when_the_query_names_none() {
+    let (app, _) = client_agent(0);
     for path in ["/v1/jobs", "/v1/job/web", "/v1/job/web/plan"] {
         let put = async |query: &str, region: &str| {
             let body = format!(r#"{{"Job": {{"ID": "web", "Region": "{region}"}}}}"#);
@@ -328,8 +328,8 @@ async fn a_job_goes_to_its_own_region_when_the_request_names_none() {
 }
 
 #[tokio::test]
-async fn a_change_of_metadata_goes_to_the_node_that_its_body_names() {
-    let (app, _) = agent(0);
+async fn a_metadata_update_is_forwarded_to_the_node_in_its_body() {
+    let (app, _) = client_agent(0);
     let id = "11111111-1111-1111-1111-111111111111";
     let body = format!(r#"{{"NodeID": "{id}", "Meta": {{"rack": "r1"}}}}"#);
     let head = format!(
@@ -343,7 +343,7 @@ async fn a_change_of_metadata_goes_to_the_node_that_its_body_names() {
 
 #[tokio::test]
 async fn an_upgraded_connection_is_proxied() {
-    let (app, _) = agent(0);
+    let (app, _) = client_agent(0);
     let (mut client_end, server_end) = tokio::io::duplex(1 << 16);
     tokio::spawn(crate::serve_stream(app, server_end));
     let id = "11111111-1111-1111-1111-111111111111";

@@ -11,23 +11,23 @@ use tokio::time::Duration;
 use super::*;
 
 /// A connection to a server whose queries each wait for a permit and report how often they were started.
-struct Peer {
+struct TestConnection {
     socket: DuplexStream,
     gate: Arc<Semaphore>,
-    starts: Arc<AtomicUsize>,
-    served: JoinHandle<()>,
+    handler_calls: Arc<AtomicUsize>,
+    server_task: JoinHandle<()>,
 }
 
-impl Peer {
+impl TestConnection {
     fn new(buffer_size: usize) -> Self {
         let (socket, server_end) = tokio::io::duplex(buffer_size);
-        let (gate, starts) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (shared_gate, count) = (Arc::clone(&gate), Arc::clone(&starts));
+        let (gate, handler_calls) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+        let (shared_gate, count) = (Arc::clone(&gate), Arc::clone(&handler_calls));
         let handler = move |request: Request<Incoming>, park_handle: Option<ParkHandle>| {
             let (gate, count) = (Arc::clone(&shared_gate), Arc::clone(&count));
             async move {
                 let attempt = count.fetch_add(1, Ordering::Relaxed) + 1;
-                let is_replay = park_handle.as_ref().is_some_and(|park_handle| park_handle.until.is_some());
+                let is_replay = park_handle.as_ref().is_some_and(|park_handle| park_handle.deadline.is_some());
                 let wait = async move { gate.acquire().await.unwrap().forget() };
                 if let Some(park_handle) = park_handle.filter(|_| !is_replay) {
                     park_handle.wait_or_park(Instant::now(), Box::pin(wait)).await;
@@ -38,8 +38,8 @@ impl Peer {
         };
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(30));
-        let served = tokio::spawn(serve(server_end, http, handler));
-        Self { socket, gate, starts, served }
+        let server_task = tokio::spawn(serve(server_end, http, handler));
+        Self { socket, gate, handler_calls, server_task }
     }
     async fn send(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
@@ -68,35 +68,36 @@ const QUERY: &str = "GET /v1/job/a?index=7&wait=9s HTTP/1.1\r\nHost: h\r\nUser-A
 
 #[tokio::test]
 async fn a_parked_query_is_replayed_and_the_connection_stays_usable() {
-    let mut peer = Peer::new(64 << 10);
+    let mut connection = TestConnection::new(64 << 10);
     for round in 1..4 {
-        peer.send(QUERY).await;
-        peer.run_until_idle().await;
-        assert_eq!(peer.starts.load(Ordering::Relaxed), 2 * round - 1, "the query must still be parked");
-        peer.gate.add_permits(1);
-        assert_eq!(peer.read_response().await, format!("{} /v1/job/a?index=7&wait=9s me", 2 * round));
+        connection.send(QUERY).await;
+        connection.run_until_idle().await;
+        assert_eq!(connection.handler_calls.load(Ordering::Relaxed), 2 * round - 1, "the query must still be parked");
+        connection.gate.add_permits(1);
+        assert_eq!(connection.read_response().await, format!("{} /v1/job/a?index=7&wait=9s me", 2 * round));
     }
 }
 
 #[tokio::test]
-async fn pipelined_requests_are_answered_in_order() {
-    let mut peer = Peer::new(64 << 10);
-    peer.send(&format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}GET /third HTTP/1.1\r\nHost: h\r\n\r\nGET /fou"))
+async fn pipelined_responses_arrive_in_order() {
+    let mut connection = TestConnection::new(64 << 10);
+    connection
+        .send(&format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}GET /third HTTP/1.1\r\nHost: h\r\n\r\nGET /fou"))
         .await;
-    assert_eq!(peer.read_response().await, "1 /first ");
-    peer.run_until_idle().await;
-    peer.send("rth HTTP/1.1\r\nHost: h\r\n\r\n").await;
-    peer.run_until_idle().await;
-    peer.gate.add_permits(1);
-    assert!(peer.read_response().await.ends_with("/v1/job/a?index=7&wait=9s me"));
-    assert!(peer.read_response().await.ends_with("/third "));
-    assert!(peer.read_response().await.ends_with("/fourth "));
+    assert_eq!(connection.read_response().await, "1 /first ");
+    connection.run_until_idle().await;
+    connection.send("rth HTTP/1.1\r\nHost: h\r\n\r\n").await;
+    connection.run_until_idle().await;
+    connection.gate.add_permits(1);
+    assert!(connection.read_response().await.ends_with("/v1/job/a?index=7&wait=9s me"));
+    assert!(connection.read_response().await.ends_with("/third "));
+    assert!(connection.read_response().await.ends_with("/fourth "));
 }
 
 #[tokio::test]
 async fn an_unflushed_response_survives_parking_of_the_next_request() {
-    let peer = Peer::new(256);
-    let (mut reader, mut writer) = tokio::io::split(peer.socket);
+    let connection = TestConnection::new(256);
+    let (mut reader, mut writer) = tokio::io::split(connection.socket);
     let requests = format!("GET /first HTTP/1.1\r\nHost: h\r\n\r\n{QUERY}");
     tokio::spawn(async move {
         writer.write_all(requests.as_bytes()).await.unwrap();
@@ -105,37 +106,37 @@ async fn an_unflushed_response_survives_parking_of_the_next_request() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
-    peer.gate.add_permits(1);
-    let mut all = Vec::new();
-    while all.iter().filter(|byte| **byte == b'x').count() < 2000 {
-        all.push(reader.read_u8().await.unwrap());
+    connection.gate.add_permits(1);
+    let mut received = Vec::new();
+    while received.iter().filter(|byte| **byte == b'x').count() < 2000 {
+        received.push(reader.read_u8().await.unwrap());
     }
-    let text = String::from_utf8(all).unwrap();
+    let text = String::from_utf8(received).unwrap();
     assert!(text.contains("1 /first ") && text.contains("/v1/job/a?index=7&wait=9s me"), "{text}");
-    peer.served.abort();
+    connection.server_task.abort();
 }
 
 #[tokio::test]
 async fn a_disconnect_cancels_the_parked_request() {
-    let mut peer = Peer::new(64 << 10);
-    peer.send(QUERY).await;
-    peer.run_until_idle().await;
-    drop(peer.socket);
-    peer.served.await.unwrap();
-    assert_eq!(Arc::strong_count(&peer.gate), 1, "the parked future must be dropped");
+    let mut connection = TestConnection::new(64 << 10);
+    connection.send(QUERY).await;
+    connection.run_until_idle().await;
+    drop(connection.socket);
+    connection.server_task.await.unwrap();
+    assert_eq!(Arc::strong_count(&connection.gate), 1, "the parked future must be dropped");
 }
 
 #[tokio::test]
 async fn requests_with_a_body_or_without_an_index_are_not_parked() {
-    let mut peer = Peer::new(64 << 10);
+    let mut connection = TestConnection::new(64 << 10);
     for head in [
         "GET /v1/jobs?index=0 HTTP/1.1\r\nHost: h\r\n\r\n",
         "GET /v1/jobs HTTP/1.1\r\nHost: h\r\n\r\n",
         "PUT /v1/jobs?index=7 HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\n\r\n",
         "GET /v1/jobs?index=7 HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nab",
     ] {
-        peer.send(head).await;
-        peer.read_response().await;
+        connection.send(head).await;
+        connection.read_response().await;
     }
-    assert_eq!(peer.starts.load(Ordering::Relaxed), 4);
+    assert_eq!(connection.handler_calls.load(Ordering::Relaxed), 4);
 }

@@ -19,24 +19,24 @@ use serde_json::Value;
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::done;
+use crate::resource::namespaces::index_response;
 use crate::response::{self, ApiResult, Meta};
 use crate::{blocking, forward};
 
 /// A write request with its body, which is retained in case it must be forwarded to the authoritative region.
-struct Write<'a> {
+struct WriteRequest<'a> {
     app: &'a App,
     server: &'a Server,
     req: ApiRequest,
     body: Bytes,
 }
 
-impl<'a> Write<'a> {
-    async fn read(app: &'a App, mut req: ApiRequest) -> Result<Self, ApiError> {
+impl<'a> WriteRequest<'a> {
+    async fn from_request(app: &'a App, mut req: ApiRequest) -> Result<Self, ApiError> {
         let server = app.server()?;
         acl::require_enabled(server)?;
         if !req.is_put() && req.method != Method::DELETE {
-            return Err(ApiError::method());
+            return Err(ApiError::method_not_allowed());
         }
         let body = req.bytes().await?;
         Ok(Self { app, server, req, body })
@@ -48,7 +48,7 @@ impl<'a> Write<'a> {
 
     /// The body of a PUT. The decoder's message is left out where it quotes a value, which may be a secret.
     fn json<T: DeserializeOwned + Default>(&self) -> Result<T, ApiError> {
-        self.req.must_put()?;
+        self.req.require_put()?;
         if self.body.is_empty() {
             return Ok(T::default());
         }
@@ -60,22 +60,22 @@ impl<'a> Write<'a> {
     }
 
     /// Responds with the written object.
-    async fn answer<T: Serialize>(self, result: Result<(u64, T), EndpointError>) -> ApiResult {
+    async fn respond<T: Serialize>(self, result: Result<(u64, T), EndpointError>) -> ApiResult {
         match result {
-            Ok((index, body)) => response::written(&self.req, index, &body),
-            Err(error) => self.fail(error).await,
+            Ok((index, body)) => response::for_write(&self.req, index, &body),
+            Err(error) => self.forward_or_fail(error).await,
         }
     }
 
     /// Responds with only the index.
-    async fn done(self, result: Result<u64, EndpointError>) -> ApiResult {
+    async fn respond_with_index(self, result: Result<u64, EndpointError>) -> ApiResult {
         match result {
-            Ok(index) => Ok(done(index)),
-            Err(error) => self.fail(error).await,
+            Ok(index) => Ok(index_response(index)),
+            Err(error) => self.forward_or_fail(error).await,
         }
     }
 
-    async fn fail(self, error: EndpointError) -> ApiResult {
+    async fn forward_or_fail(self, error: EndpointError) -> ApiResult {
         let Self { app, mut req, body, .. } = self;
         if error.status != acl::MISDIRECTED {
             return Err(error.into());
@@ -94,8 +94,8 @@ impl<'a> Write<'a> {
 /// Blocks as requested, then returns the state for a read of the ACL tables.
 async fn read(app: &App, req: &ApiRequest, tables: &'static [Table]) -> Result<(Meta, Arc<State>), ApiError> {
     acl::require_enabled(app.server()?)?;
-    req.must_get()?;
-    blocking::changed(app, req, tables).await
+    req.require_get()?;
+    blocking::wait_for_change(app, req, tables).await
 }
 
 /// Rejects a path whose last segment is empty, with Nomad's `message`.
@@ -121,7 +121,7 @@ fn object_id(id: &str, kind: &str) -> Result<ObjectId, ApiError> {
 }
 
 /// Fills in a missing ID from the path, and rejects an ID that differs from it.
-fn match_id(body_id: &mut ObjectId, path: Option<&str>, kind: &str) -> Result<(), ApiError> {
+fn apply_path_id(body_id: &mut ObjectId, path: Option<&str>, kind: &str) -> Result<(), ApiError> {
     let Some(id) = path.map(|id| object_id(id, kind)).transpose()? else { return Ok(()) };
     if body_id.is_some() && *body_id != id {
         return Err(ApiError::bad_request(format!("ACL {kind} ID does not match request path")));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use nomadd_runtime::log::Level;
 use nomadd_server::members::KeyringChange;
-use nomadd_server::{members as servers_of_gossip, status};
+use nomadd_server::{members as server_members, status};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
@@ -21,17 +21,17 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 /// The heartbeat interval of an idle stream.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `GET /v1/agent/self`.
-pub async fn describe(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
-    response::json(&req, &app.control.describe())
+pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
+    req.require_get()?;
+    response::json(&req, &app.control.agent_self())
 }
 
 /// `GET /v1/agent/health`; 500 if the requested server or client is unhealthy.
 pub async fn health(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let kind = req.text("type");
     if !matches!(kind, "" | "server" | "client") {
         return Err(ApiError::bad_request(format!("unknown type {kind:?}; server or client is expected")));
@@ -69,13 +69,13 @@ fn health_of(state: Result<(), &str>) -> serde_json::Value {
 
 /// `GET /v1/agent/hosts` (not in Nomad): all hosts as this agent knows them. It needs no leader.
 pub async fn hosts(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     response::json(&req, &app.control.hosts().await)
 }
 
 /// `GET /v1/agent/members`.
 pub async fn members(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let info = &app.info;
     let members = app.control.members();
     let name = info.name.strip_suffix(&format!(".{}", info.region)).unwrap_or(&info.name);
@@ -97,21 +97,21 @@ pub async fn servers(app: &App, req: ApiRequest) -> ApiResult {
         app.control.set_servers(addresses).await.map_err(ApiError::internal)?;
         return Ok(response::empty());
     }
-    req.must_get()?;
+    req.require_get()?;
     app.client()?;
     response::json(&req, &app.control.servers())
 }
 
 /// `PUT /v1/agent/join`: makes this agent's server join others.
 pub async fn join(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
     let addresses: Vec<String> =
         req.parameters.iter().filter(|(key, _)| key == "address").map(|(_, value)| value.clone()).collect();
     if addresses.is_empty() {
         return Err(ApiError::bad_request("missing address to join"));
     }
-    let (joined, errors) = servers_of_gossip::join(server, &caller, &addresses).await?;
+    let (joined, errors) = server_members::join(server, &caller, &addresses).await?;
     let error = if joined == 0 { nomadd_text::without_errno(&errors.join("; ")).into_owned() } else { String::new() };
     let warning = if joined == 0 { String::new() } else { nomadd_text::without_errno(&errors.join("; ")).into_owned() };
     response::json(&req, &json!({ "num_joined": joined, "error": error, "warning": warning }))
@@ -119,14 +119,14 @@ pub async fn join(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `PUT /v1/agent/force-leave`.
 pub async fn force_leave(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
     match req.text("node") {
         "" => Err(ApiError::bad_request("missing node to force leave")),
         // As in Nomad, an unknown name is not an error, since that server is already not a member.
         name => {
             if server.cluster().is_some() {
-                servers_of_gossip::force_leave(server, &caller, name, req.flag("prune")?).await?;
+                server_members::force_leave(server, &caller, name, req.flag("prune")?).await?;
             }
             Ok(response::empty())
         }
@@ -137,31 +137,31 @@ pub async fn force_leave(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn keyring(app: &App, mut req: ApiRequest, operation: &str) -> ApiResult {
     let (server, caller) = (app.server()?, app.caller(&req)?);
     let keys = if operation == "list" {
-        servers_of_gossip::keys(server, &caller).await?
+        server_members::list_keys(server, &caller).await?
     } else {
         let change = match operation {
             "install" => KeyringChange::Install,
             "use" => KeyringChange::Use,
             "remove" => KeyringChange::Remove,
-            _ => return Err(ApiError::no_path()),
+            _ => return Err(ApiError::unknown_path()),
         };
         let delete = req.method == axum::http::Method::DELETE;
         if !(req.is_put() || (delete && change == KeyringChange::Remove)) {
-            return Err(ApiError::method());
+            return Err(ApiError::method_not_allowed());
         }
         let request: serde_json::Value = req.json().await?;
         let key = request["Key"].as_str().unwrap_or_default().to_owned();
-        servers_of_gossip::change_keys(server, &caller, change, &key).await?
+        server_members::change_keys(server, &caller, change, &key).await?
     };
     response::json(
         &req,
-        &json!({ "Messages": keys.messages, "Keys": keys.keys, "PrimaryKeys": keys.primary, "NumNodes": keys.nodes }),
+        &json!({ "Messages": keys.messages, "Keys": keys.list_keys, "PrimaryKeys": keys.primary, "NumNodes": keys.server_count }),
     )
 }
 
 /// `GET /v1/agent/schedulers`.
 pub async fn schedulers(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let config = app.server()?.worker_config();
     let started = app.control.started_at();
     let workers: Vec<_> = (0..config.count)
@@ -190,7 +190,7 @@ pub async fn scheduler_workers(app: &App, mut req: ApiRequest) -> ApiResult {
         let request: SchedulerWorkersRequest = req.json().await?;
         server.set_worker_config(request.num_schedulers, request.enabled_schedulers.unwrap_or_default())?
     } else {
-        req.must_get()?;
+        req.require_get()?;
         server.worker_config()
     };
     let body =
@@ -200,7 +200,7 @@ pub async fn scheduler_workers(app: &App, mut req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/agent/pprof/…`.
 pub async fn pprof(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     if !app.info.debug {
         return Err(ApiError::forbidden("Permission denied"));
     }
@@ -209,21 +209,21 @@ pub async fn pprof(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/agent/monitor`: streams the log, as frames or plain text.
 pub async fn monitor(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let level = match req.text("log_level") {
         "" => Level::Info,
         text => Level::parse(text).ok_or_else(|| ApiError::bad_request(format!("Unknown log level: {text}")))?,
     };
-    if let Some(other) = req.parameter("node_id").filter(|id| !id.is_empty())
-        && app.client.as_ref().is_none_or(|client| client.node_id().to_string() != other)
+    if let Some(node_id) = req.parameter("node_id").filter(|id| !id.is_empty())
+        && app.client.as_ref().is_none_or(|client| client.node_id().to_string() != node_id)
     {
-        return Err(ApiError::not_found(format!("Unknown node {other}")));
+        return Err(ApiError::not_found(format!("Unknown node {node_id}")));
     }
     let (plain, as_json) = (req.flag("plain")?, req.flag("log_json")?);
     let lines = app.log.subscribe();
     let body = stream::unfold(lines, move |mut lines| async move {
         loop {
-            let text = match tokio::time::timeout(HEARTBEAT, lines.recv()).await {
+            let text = match tokio::time::timeout(HEARTBEAT_INTERVAL, lines.recv()).await {
                 Ok(Ok(line)) if line.level > level => continue,
                 Ok(Ok(line)) if as_json => format!("{}\n", line.json),
                 Ok(Ok(line)) => format!("{}\n", line.text),
@@ -243,6 +243,6 @@ pub async fn monitor(app: &App, req: ApiRequest) -> ApiResult {
             return Some((Ok(bytes), lines));
         }
     });
-    let kind = if plain { "text/plain" } else { "application/json" };
-    Ok(response::with_content_type(kind, Body::from_stream(body.fuse())))
+    let content_type = if plain { "text/plain" } else { "application/json" };
+    Ok(response::with_content_type(content_type, Body::from_stream(body.fuse())))
 }

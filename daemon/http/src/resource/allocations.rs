@@ -24,47 +24,53 @@ use crate::{ids, view};
 const STREAMING_THRESHOLD: usize = 2_000;
 
 /// The optional parts of allocation stubs that the request asks for.
-pub fn parts(req: &ApiRequest) -> Result<AllocationParts, ApiError> {
+pub fn requested_parts(req: &ApiRequest) -> Result<AllocationParts, ApiError> {
     let task_states = if req.parameter("task_states").is_some() { req.flag("task_states")? } else { true };
     Ok(AllocationParts { resources: req.flag("resources")?, task_states })
 }
 
 /// `GET /v1/allocations`: a short list is built in memory, and a long one is streamed.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let selector = Selector {
         paging: Paging::from_request(&req)?,
-        prefix: ids::prefix(req.text("prefix"), "alloc")?,
+        prefix: ids::parse_prefix(req.text("prefix"), "alloc")?,
         scope: req.scope(),
     };
-    let parts = parts(&req)?;
+    let parts = requested_parts(&req)?;
     if app.server()?.state().allocation_count() > STREAMING_THRESHOLD {
         let format = Format::from_pretty(req.flag("pretty")?);
-        let (mut meta, state) = blocking::changed(app, &req, &[Table::Allocations]).await?;
+        let (mut meta, state) = blocking::wait_for_change(app, &req, &[Table::Allocations]).await?;
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
-        let key = blocking::key("allocations", req.access.cache_key, &req.parameters);
+        let key = blocking::cache_key("allocations", req.authorization.cache_key, &req.parameters);
         // Scanning a million allocations is slow, so it runs off the reactor and once for all identical requests.
         let selection = app.cache.scan_pool.run(move || {
             let selection = selector.select_cached(&cache.allocations, &key, index, &state);
             (state, selection)
         });
         let (state, selection) = selection.await.map_err(ApiError::internal)?;
-        let Selection { ids, next } = selection?;
-        meta.next_token = next;
-        return response::read_bytes(&meta, stubs(&app.runtime.tasks, state, ids, format, parts));
+        let Selection { ids, next_token } = selection?;
+        meta.next_token = next_token;
+        return response::for_read_bytes(&meta, stream_stubs(&app.runtime.tasks, state, ids, format, parts));
     }
     blocking::list(app, &req, "allocations", &[Table::Allocations], |state| {
-        let (ids, next) = selector.select(state)?;
+        let (ids, next_token) = selector.select(state)?;
         let stubs = ids.iter().filter_map(|(_, id)| Some(view::allocation_stub(state, state.allocation(*id)?, parts)));
-        blocking::serialize_page(&req, (stubs.collect(), next))
+        blocking::serialize_page(&req, (stubs.collect(), next_token))
     })
     .await
 }
 
 /// Streams the stubs of the given allocations.
-fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, format: Format, parts: AllocationParts) -> Body {
+fn stream_stubs(
+    tasks: &Tasks,
+    state: Arc<State>,
+    ids: Arc<Vec<SortKey>>,
+    format: Format,
+    parts: AllocationParts,
+) -> Body {
     list_stream::body(tasks, state, ids, format, move |state, (_, id)| {
-        Some(format.entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
+        Some(format.serialize_entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
     })
 }
 
@@ -76,13 +82,13 @@ struct Selector {
 }
 
 /// The sort key: the create index (0 when sorting by ID) and the ID.
-type Key = (u64, AllocationId);
+type SortKey = (u64, AllocationId);
 
 /// The sorted keys of a long list, and the token of the next page.
 #[derive(Clone, Debug)]
 pub struct Selection {
-    ids: Arc<Vec<Key>>,
-    next: Option<String>,
+    ids: Arc<Vec<SortKey>>,
+    next_token: Option<String>,
 }
 
 impl Cacheable for Selection {
@@ -90,7 +96,7 @@ impl Cacheable for Selection {
     const MAX_ENTRY_BYTES: usize = 32 << 20;
     const MAX_TOTAL_BYTES: usize = 32 << 20;
     fn size(&self) -> usize {
-        self.ids.len() * size_of::<Key>()
+        self.ids.len() * size_of::<SortKey>()
     }
 }
 
@@ -103,19 +109,19 @@ impl Selector {
         index: u64,
         state: &State,
     ) -> Result<Selection, ApiError> {
-        cached.get(key, index, |_| {
-            let (mut ids, next) = self.select(state)?;
+        cached.get_or_build(key, index, |_| {
+            let (mut ids, next_token) = self.select(state)?;
             // The vector has capacity for all allocations, and is about to be cached.
             ids.shrink_to_fit();
-            Ok(Selection { ids: Arc::new(ids), next })
+            Ok(Selection { ids: Arc::new(ids), next_token })
         })
     }
 
     /// Returns the sorted keys of the page, and the token of the next one.
-    fn select(&self, state: &State) -> Result<(Vec<Key>, Option<String>), ApiError> {
+    fn select(&self, state: &State) -> Result<(Vec<SortKey>, Option<String>), ApiError> {
         let by_id = !self.prefix.is_empty();
         // Allocate once: growing would briefly need twice the memory, and untouched pages cost nothing.
-        let mut found: Vec<Key> = Vec::with_capacity(if by_id { 0 } else { state.allocation_count() });
+        let mut found: Vec<SortKey> = Vec::with_capacity(if by_id { 0 } else { state.allocation_count() });
         // Without a prefix the order is oldest first; with one it is by ID.
         found.extend(
             state
@@ -133,10 +139,10 @@ impl Selector {
         self.paging.page(
             found.into_iter(),
             |key| *key,
-            |(index, id)| ids::token(by_id, *index, id),
+            |(index, id)| ids::format_token(by_id, *index, id),
             |token| ids::parse_token(by_id, token),
             |paging, (_, id)| match state.allocation(*id) {
-                Some(allocation) => paging.passes(&**allocation, nomadd_model::Allocation::FIELDS),
+                Some(allocation) => paging.matches_filter(&**allocation, nomadd_model::Allocation::FIELDS),
                 None => Ok(false),
             },
             |key| *key,
@@ -146,7 +152,7 @@ impl Selector {
 
 /// `GET /v1/allocation/ID`.
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let id: AllocationId = ids::parse(id, "alloc")?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Allocation(id)], |state| {
         Ok(match state.allocation(id) {
@@ -155,25 +161,25 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("alloc not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("alloc not found").with_meta(&meta))?)
 }
 
 /// `PUT /v1/allocation/ID/stop`.
 pub async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let id: AllocationId = ids::parse(id, "alloc")?;
     let options =
         StopOptions { no_shutdown_delay: req.flag("no_shutdown_delay")?, reschedule: req.flag("reschedule")? };
     let (index, result) = allocations::stop(app.server()?, &app.caller(&req)?, id, options).await?;
-    response::written_with_index(&req, index, &result)
+    response::for_write_with_index(&req, index, &result)
 }
 
 /// `GET /v1/allocation/ID/checks`: the results are on the allocation's node.
 pub async fn checks(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let parsed: AllocationId = ids::parse(id, "alloc")?;
-    let is_here = app.client.as_ref().is_some_and(|client| client.allocation_status(parsed).is_ok());
-    if !is_here && app.server.as_ref().is_some_and(|server| server.state().allocation(parsed).is_none()) {
+    let is_local = app.client.as_ref().is_some_and(|client| client.allocation_status(parsed).is_ok());
+    if !is_local && app.server.as_ref().is_some_and(|server| server.state().allocation(parsed).is_none()) {
         return Err(ApiError::not_found("alloc not found"));
     }
     super::client::allocation_checks(app, req, id).await
@@ -249,7 +255,7 @@ mod tests {
     async fn a_long_list_has_every_allocation_once_and_in_order() {
         let state = Arc::new(state(3_000));
         let ids = selector().select_cached(&IndexedCache::default(), "allocations", 1, &state).unwrap().ids;
-        let body = stubs(&Tasks::new(), state, Arc::clone(&ids), Format::Compact, PARTS);
+        let body = stream_stubs(&Tasks::new(), state, Arc::clone(&ids), Format::Compact, PARTS);
         let list: Vec<serde_json::Value> = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
         let listed_ids: Vec<&str> = list.iter().map(|stub| stub["ID"].as_str().unwrap()).collect();
         let expected: Vec<String> = ids.iter().map(|(_, id)| id.to_string()).collect();
@@ -259,7 +265,7 @@ mod tests {
     /// `cargo test --release -p nomadd-http --lib -- --ignored --nocapture a_million`
     #[tokio::test]
     #[ignore = "a measurement that takes a minute"]
-    async fn a_million_allocations_are_listed_in_less_than_50_mb_beside_the_state() {
+    async fn a_million_allocations_are_listed_with_under_50_mb_of_overhead() {
         let memory = |key: &str| {
             let status = std::fs::read_to_string("/proc/self/status").unwrap();
             let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
@@ -271,7 +277,7 @@ mod tests {
         let ids = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
         let second = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
         assert!(Arc::ptr_eq(&ids, &second), "the selection must be cached");
-        let mut body = stubs(&Tasks::new(), state, ids, Format::Compact, PARTS);
+        let mut body = stream_stubs(&Tasks::new(), state, ids, Format::Compact, PARTS);
         let mut bytes = 0;
         while let Some(frame) = body.frame().await {
             bytes += frame.unwrap().into_data().unwrap().len();

@@ -1,7 +1,7 @@
 //! The routes below `/v1/client`: usage statistics, metadata, restarts, signals and garbage collection.
 
 use axum::http::StatusCode;
-use nomadd_client::metadata::Changes;
+use nomadd_client::metadata::MetadataChanges;
 use nomadd_client::{Metadata, MetadataError, RequestError};
 use nomadd_model::{AllocSignalRequest, AllocationId, AllocationRestartRequest, NodeId};
 use serde::Deserialize;
@@ -24,7 +24,7 @@ impl From<RequestError> for ApiError {
 }
 
 /// Parses the ID of an allocation on this node. A malformed ID is a 404, like an unknown one.
-fn allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationId, ApiError> {
+fn parse_allocation_id(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationId, ApiError> {
     app.check_region(req.text("region"))?;
     app.client_for_allocation(id)?;
     id.parse().map_err(|_| ApiError::unknown_allocation(id))
@@ -47,7 +47,7 @@ fn require_local_node_id(app: &App, id: &str) -> Result<(), ApiError> {
 
 /// `GET /v1/client/stats`.
 pub async fn host_stats(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     require_local_node(app, &req)?;
     response::json(&req, &app.client()?.stats().await)
 }
@@ -55,7 +55,7 @@ pub async fn host_stats(app: &App, req: ApiRequest) -> ApiResult {
 /// `PUT /v1/client/gc`.
 pub async fn collect_garbage(app: &App, req: ApiRequest) -> ApiResult {
     if !req.is_get() && !req.is_put() {
-        return Err(ApiError::method());
+        return Err(ApiError::method_not_allowed());
     }
     require_local_node(app, &req)?;
     app.client()?.collect_garbage().await;
@@ -69,7 +69,7 @@ struct MetadataChange {
     #[serde(rename = "NodeID", alias = "NodeId", alias = "nodeID")]
     node: Option<String>,
     #[serde(rename = "Meta", alias = "meta")]
-    meta: Option<Changes>,
+    meta: Option<MetadataChanges>,
 }
 
 /// `/v1/client/metadata`: reads the node's static and dynamic metadata, or changes the dynamic part.
@@ -78,19 +78,19 @@ pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
         require_local_node(app, &req)?;
         return metadata_response(&req, app.client()?.metadata());
     }
-    req.must_put()?;
+    req.require_put()?;
     let body = req.bytes().await?;
     let MetadataChange { node, meta } = decode(&body)?;
     let node = node.unwrap_or_default();
-    if let Some(other) = remote_node(app, &req, &node) {
-        return Box::pin(forward::to_node(app, other, req, body)).await;
+    if let Some(remote_id) = remote_node(app, &req, &node) {
+        return Box::pin(forward::to_node(app, remote_id, req, body)).await;
     }
     require_local_node(app, &req)?;
     require_local_node_id(app, &node)?;
     let changed = app.client()?.change_metadata(meta.unwrap_or_default()).await;
     metadata_response(
         &req,
-        changed.map_err(|error| ApiError::new(status_of(&error), nomadd_text::error_chain(&error)))?,
+        changed.map_err(|error| ApiError::new(error_status(&error), nomadd_text::error_chain(&error)))?,
     )
 }
 
@@ -102,34 +102,34 @@ fn remote_node(app: &App, req: &ApiRequest, node: &str) -> Option<NodeId> {
     (!is_local && app.forwarder.is_some() && req.text("node_id").is_empty()).then_some(id)
 }
 
-fn status_of(error: &MetadataError) -> StatusCode {
+fn error_status(error: &MetadataError) -> StatusCode {
     if error.is_bad_request() { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR }
 }
 
 fn metadata_response(req: &ApiRequest, metadata: Metadata) -> ApiResult {
-    let Metadata { all, dynamic, fixed } = metadata;
-    response::json(req, &json!({ "Dynamic": dynamic, "Meta": all, "Static": fixed }))
+    let Metadata { effective: merged, dynamic, configured_meta: static_meta } = metadata;
+    response::json(req, &json!({ "Dynamic": dynamic, "Meta": merged, "Static": static_meta }))
 }
 
 /// `GET /v1/client/allocation/ID/stats`.
 pub async fn allocation_stats(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
-    let id = allocation(app, &req, id)?;
+    req.require_get()?;
+    let id = parse_allocation_id(app, &req, id)?;
     let task = Some(req.text("task")).filter(|task| !task.is_empty());
     response::json(&req, &app.client()?.allocation_stats(id, task).await?)
 }
 
 /// `GET /v1/client/allocation/ID/checks`.
 pub async fn allocation_checks(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
-    let id = allocation(app, &req, id)?;
+    req.require_get()?;
+    let id = parse_allocation_id(app, &req, id)?;
     response::json(&req, &app.client()?.allocation_checks(id)?)
 }
 
 /// `PUT /v1/client/allocation/ID/restart`.
 pub async fn restart(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
-    let id = allocation(app, &req, id)?;
+    req.require_put()?;
+    let id = parse_allocation_id(app, &req, id)?;
     let request: AllocationRestartRequest = req.json_or_default().await?;
     if request.all_tasks && !request.task_name.is_empty() {
         return Err(ApiError::bad_request("the task name cannot be used together with all tasks"));
@@ -146,8 +146,8 @@ pub async fn restart(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
 
 /// `PUT /v1/client/allocation/ID/signal`.
 pub async fn signal(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
-    let id = allocation(app, &req, id)?;
+    req.require_put()?;
+    let id = parse_allocation_id(app, &req, id)?;
     let request: AllocSignalRequest = req.json().await?;
     let task = Some(request.task.as_str()).filter(|task| !task.is_empty());
     app.client()?.signal(id, task, &request.signal).await?;
@@ -157,10 +157,10 @@ pub async fn signal(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
 /// `PUT /v1/client/allocation/ID/gc`.
 pub async fn collect_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if !req.is_get() && !req.is_put() {
-        return Err(ApiError::method());
+        return Err(ApiError::method_not_allowed());
     }
-    let id = allocation(app, &req, id)?;
-    app.client()?.collect(id).await?;
+    let id = parse_allocation_id(app, &req, id)?;
+    app.client()?.collect_allocation(id).await?;
     // Clients expect a JSON object.
     response::json(&req, &json!({}))
 }

@@ -3,7 +3,7 @@
 use nomadd_model::{
     AllocationId, DeploymentAllocHealthRequest, DeploymentId, DeploymentPauseRequest, DeploymentPromoteRequest,
 };
-use nomadd_server::deployments::{self, Progress};
+use nomadd_server::deployments::{self, PauseAction};
 use nomadd_state::{Table, WatchKey};
 
 use crate::app::App;
@@ -16,9 +16,9 @@ use crate::{ids, view};
 
 /// `GET /v1/deployments`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::prefix(req.text("prefix"), "deployment")?;
+    let prefix = ids::parse_prefix(req.text("prefix"), "deployment")?;
     let by_id = !prefix.is_empty();
     let scope = req.scope();
     blocking::list(app, &req, "deployments", &[Table::Deployments], |state| {
@@ -33,9 +33,9 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         let page = paging.page(
             found.into_iter(),
             |deployment| (if by_id { 0 } else { deployment.create_index }, deployment.id),
-            |deployment| ids::token(by_id, deployment.create_index, deployment.id),
+            |deployment| ids::format_token(by_id, deployment.create_index, deployment.id),
             |token| ids::parse_token(by_id, token),
-            |paging, deployment| paging.passes(&***deployment, nomadd_model::Deployment::FIELDS),
+            |paging, deployment| paging.matches_filter(&***deployment, nomadd_model::Deployment::FIELDS),
             |deployment| nomadd_model::Deployment::clone(deployment),
         )?;
         blocking::serialize_page(&req, page)
@@ -45,7 +45,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/deployment/ID`.
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let id: DeploymentId = ids::parse(id, "deployment")?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Deployment(id)], |state| {
         Ok(match state.deployment(id) {
@@ -54,14 +54,18 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("deployment not found").with_meta(&meta))?)
+    response::for_read(
+        &req,
+        &meta,
+        &*found.ok_or_else(|| ApiError::not_found("deployment not found").with_meta(&meta))?,
+    )
 }
 
 /// `GET /v1/deployment/allocations/ID`.
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let id: DeploymentId = ids::parse(id, "deployment")?;
-    let parts = super::allocations::parts(&req)?;
+    let parts = super::allocations::requested_parts(&req)?;
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
         let page: Vec<_> = state
             .allocations_by_deployment(id)
@@ -71,47 +75,50 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
     })
     .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 /// `PUT /v1/deployment/{fail,pause,promote,…}/ID`.
-pub async fn change(app: &App, mut req: ApiRequest, action: &str, id: &str) -> ApiResult {
-    req.must_put()?;
+pub async fn apply_action(app: &App, mut req: ApiRequest, action: &str, id: &str) -> ApiResult {
+    req.require_put()?;
     let id: DeploymentId = ids::parse(id, "deployment")?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
     let (index, result) = match action {
         "fail" => deployments::fail(server, &caller, id).await?,
         "pause" => {
-            let request: DeploymentPauseRequest = request_for(&mut req, id).await?;
-            deployments::set_progress(
+            let request: DeploymentPauseRequest = read_request_for(&mut req, id).await?;
+            deployments::set_paused(
                 server,
                 &caller,
                 id,
-                if request.pause { Progress::Pause } else { Progress::Resume },
+                if request.pause { PauseAction::Pause } else { PauseAction::Resume },
             )
             .await?
         }
         "promote" => {
-            let DeploymentPromoteRequest { all, groups, .. } = request_for(&mut req, id).await?;
+            let DeploymentPromoteRequest { all, groups, .. } = read_request_for(&mut req, id).await?;
             let groups = (!all).then(|| groups.into_iter().map(Into::into).collect());
             deployments::promote(server, &caller, id, groups).await?
         }
         "unblock" => deployments::unblock(server, &caller, id).await?,
         "allocation-health" => {
-            let request: DeploymentAllocHealthRequest = request_for(&mut req, id).await?;
+            let request: DeploymentAllocHealthRequest = read_request_for(&mut req, id).await?;
             let ids = |texts: &[String]| -> Result<Vec<AllocationId>, ApiError> {
                 texts.iter().map(|text| ids::parse(text, "alloc")).collect()
             };
             let (healthy, unhealthy) = (ids(&request.healthy_allocation_ids)?, ids(&request.unhealthy_allocation_ids)?);
             deployments::set_health(server, &caller, id, healthy, unhealthy).await?
         }
-        _ => return Err(ApiError::no_path()),
+        _ => return Err(ApiError::unknown_path()),
     };
-    response::written_with_index(&req, index, &result)
+    response::for_write_with_index(&req, index, &result)
 }
 
 /// Reads the request body, and rejects one whose `DeploymentID` is not the deployment in the path.
-async fn request_for<T: serde::de::DeserializeOwned>(req: &mut ApiRequest, id: DeploymentId) -> Result<T, ApiError> {
+async fn read_request_for<T: serde::de::DeserializeOwned>(
+    req: &mut ApiRequest,
+    id: DeploymentId,
+) -> Result<T, ApiError> {
     let body = req.bytes().await?;
     let fields: serde_json::Value = crate::request::decode(&body)?;
     match fields["DeploymentID"].as_str().unwrap_or_default() {

@@ -16,15 +16,19 @@ use crate::{ids, view};
 pub async fn collection(app: &App, mut req: ApiRequest) -> ApiResult {
     if req.method == axum::http::Method::DELETE {
         let request: EvalDeleteRequest = req.json().await?;
-        let ids = selected(&app.server()?.state(), &req.namespace(), &request)?;
+        let ids = select_for_deletion(&app.server()?.state(), &req.namespace(), &request)?;
         let (index, result) = evaluations::delete(app.server()?, &app.caller(&req)?, &ids).await?;
-        return response::written(&req, index, &result);
+        return response::for_write(&req, index, &result);
     }
     list(app, req).await
 }
 
 /// The evaluations that a delete request selects: by ID, or by a filter within its namespace.
-fn selected(state: &State, namespace: &str, request: &EvalDeleteRequest) -> Result<Vec<EvaluationId>, ApiError> {
+fn select_for_deletion(
+    state: &State,
+    namespace: &str,
+    request: &EvalDeleteRequest,
+) -> Result<Vec<EvaluationId>, ApiError> {
     if request.eval_ids.is_empty() == request.filter.is_empty() {
         return Err(ApiError::bad_request("evals must be deleted by either ID or filter"));
     }
@@ -53,21 +57,21 @@ fn is_in_namespace(namespace: &str, evaluation: &Evaluation) -> bool {
 }
 
 async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::prefix(req.text("prefix"), "eval")?;
+    let prefix = ids::parse_prefix(req.text("prefix"), "eval")?;
     let by_id = !prefix.is_empty();
     blocking::list(app, &req, "evaluations", &[Table::Evaluations], |state| {
-        let mut found = matching(state, &req, &prefix);
+        let mut found = matching_evaluations(state, &req, &prefix);
         if !by_id {
             found.sort_by_key(|evaluation| (evaluation.create_index, evaluation.id));
         }
         let page = paging.page(
             found.into_iter(),
             |evaluation| (if by_id { 0 } else { evaluation.create_index }, evaluation.id),
-            |evaluation| ids::token(by_id, evaluation.create_index, evaluation.id),
+            |evaluation| ids::format_token(by_id, evaluation.create_index, evaluation.id),
             |token| ids::parse_token(by_id, token),
-            |paging, evaluation| paging.passes(&***evaluation, Evaluation::FIELDS),
+            |paging, evaluation| paging.matches_filter(&***evaluation, Evaluation::FIELDS),
             |evaluation| Evaluation::clone(evaluation),
         )?;
         blocking::serialize_page(&req, page)
@@ -76,7 +80,7 @@ async fn list(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// The evaluations of a request's namespace, job, status and prefix, by id.
-fn matching<'a>(state: &'a State, req: &ApiRequest, prefix: &str) -> Vec<&'a std::sync::Arc<Evaluation>> {
+fn matching_evaluations<'a>(state: &'a State, req: &ApiRequest, prefix: &str) -> Vec<&'a std::sync::Arc<Evaluation>> {
     let (scope, job, status) = (req.scope(), req.text("job"), req.text("status"));
     state
         .evaluations()
@@ -89,40 +93,40 @@ fn matching<'a>(state: &'a State, req: &ApiRequest, prefix: &str) -> Vec<&'a std
 
 /// `GET /v1/evaluations/count`.
 pub async fn count(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::prefix(req.text("prefix"), "eval")?;
+    let prefix = ids::parse_prefix(req.text("prefix"), "eval")?;
     let (meta, count) = blocking::query(app, &req, &[WatchKey::Table(Table::Evaluations)], |state| {
         let mut count = 0;
-        for evaluation in matching(state, &req, &prefix) {
-            count += i64::from(paging.passes(&**evaluation, Evaluation::FIELDS)?);
+        for evaluation in matching_evaluations(state, &req, &prefix) {
+            count += i64::from(paging.matches_filter(&**evaluation, Evaluation::FIELDS)?);
         }
         Ok((state.table_index(Table::Evaluations), count))
     })
     .await?;
-    response::read_with_meta(&req, &meta, &EvalCountResponse { count })
+    response::for_read_with_meta(&req, &meta, &EvalCountResponse { count })
 }
 
 /// `GET /v1/evaluation/ID`.
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
-    let id: EvaluationId = ids::parse(id, "eval").map_err(|failure| failure.with_context("failed to lookup eval"))?;
+    req.require_get()?;
+    let id: EvaluationId = ids::parse(id, "eval").map_err(|error| error.with_context("failed to lookup eval"))?;
     let related = req.flag("related")?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Evaluation(id)], |state| {
         let Some(evaluation) = state.evaluation(id) else { return Ok((state.table_index(Table::Evaluations), None)) };
         let mut value = serde_json::to_value(&**evaluation).map_err(ApiError::internal)?;
         if related {
-            let stubs: Vec<_> = related_to(state, evaluation).into_iter().map(stub).collect();
+            let stubs: Vec<_> = related_evaluations(state, evaluation).into_iter().map(stub).collect();
             value["RelatedEvals"] = serde_json::to_value(stubs).map_err(ApiError::internal)?;
         }
         Ok((evaluation.modify_index, Some(value)))
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").with_meta(&meta))?)
 }
 
 /// The evaluations linked to this one, directly or transitively. The search is bounded by the job's evaluations.
-fn related_to<'a>(state: &'a State, evaluation: &Evaluation) -> Vec<&'a Evaluation> {
+fn related_evaluations<'a>(state: &'a State, evaluation: &Evaluation) -> Vec<&'a Evaluation> {
     let mut seen = std::collections::BTreeSet::from([evaluation.id]);
     let mut pending = vec![evaluation.next_eval, evaluation.previous_eval, evaluation.blocked_eval];
     let mut found = Vec::new();
@@ -130,9 +134,9 @@ fn related_to<'a>(state: &'a State, evaluation: &Evaluation) -> Vec<&'a Evaluati
         if id.is_none() || !seen.insert(id) {
             continue;
         }
-        if let Some(other) = state.evaluation(id) {
-            pending.extend([other.next_eval, other.previous_eval, other.blocked_eval]);
-            found.push(&**other);
+        if let Some(related) = state.evaluation(id) {
+            pending.extend([related.next_eval, related.previous_eval, related.blocked_eval]);
+            found.push(&**related);
         }
     }
     found
@@ -163,9 +167,9 @@ fn stub(evaluation: &Evaluation) -> nomadd_model::EvaluationStub {
 
 /// `GET /v1/evaluation/ID/allocations`.
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let id: EvaluationId = ids::parse(id, "eval")?;
-    let parts = super::allocations::parts(&req)?;
+    let parts = super::allocations::requested_parts(&req)?;
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
         let page: Vec<_> = state
             .allocations_by_evaluation(id)
@@ -175,7 +179,7 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
     })
     .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 #[cfg(test)]
@@ -198,7 +202,8 @@ mod tests {
         state.apply(5, Time(1), Command::EvaluationUpsert(EvaluationUpsert { evaluations }));
         let request = EvalDeleteRequest { filter: "JobID == web".into(), ..EvalDeleteRequest::default() };
         for (namespace, expected) in [("default", &[1][..]), ("other", &[2]), ("*", &[1, 2]), ("third", &[])] {
-            let ids: Vec<u8> = selected(&state, namespace, &request).unwrap().iter().map(|id| id.0[0]).collect();
+            let ids: Vec<u8> =
+                select_for_deletion(&state, namespace, &request).unwrap().iter().map(|id| id.0[0]).collect();
             assert_eq!(ids, expected, "{namespace}");
         }
     }

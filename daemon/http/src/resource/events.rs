@@ -20,21 +20,21 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 /// The heartbeat interval of an idle stream.
-const HEARTBEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of topics per stream.
 const MAX_TOPICS: usize = 128;
 
 /// The state of the stream.
-enum Step {
+enum StreamState {
     /// Send an initial heartbeat, which flushes the response head.
-    Begin,
+    Start,
     Streaming,
     End,
 }
 
 /// `GET /v1/event/stream`.
 pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
     let start_index = match req.text("index") {
         "" => 0,
@@ -59,15 +59,15 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
     require_topics(&req, &topics)?;
     let filter = Filter::new(topics, &req.namespace());
     let subscription = app.server()?.events().subscribe(filter, start_index);
-    let acl = Arc::clone(&req.access.acl);
-    let lines = stream::unfold((subscription, acl, Step::Begin), |(mut subscription, acl, step)| async move {
-        match step {
-            Step::Begin => Some((heartbeat(), (subscription, acl, Step::Streaming))),
-            Step::Streaming => {
-                let (line, step) = next(&mut subscription, &acl).await;
-                Some((line, (subscription, acl, step)))
+    let acl = Arc::clone(&req.authorization.acl);
+    let lines = stream::unfold((subscription, acl, StreamState::Start), |(mut subscription, acl, state)| async move {
+        match state {
+            StreamState::Start => Some((heartbeat(), (subscription, acl, StreamState::Streaming))),
+            StreamState::Streaming => {
+                let (line, state) = next_line(&mut subscription, &acl).await;
+                Some((line, (subscription, acl, state)))
             }
-            Step::End => None,
+            StreamState::End => None,
         }
     });
     let mut response =
@@ -78,7 +78,7 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
 
 /// Rejects a topic whose events the caller may never see. Without a topic, or with `*`, access to any events is enough.
 fn require_topics(req: &ApiRequest, topics: &[&str]) -> Result<(), ApiError> {
-    let (acl, namespace) = (&req.access.acl, req.namespace());
+    let (acl, namespace) = (&req.authorization.acl, req.namespace());
     let requested: Vec<Topic> = topics.iter().filter_map(|topic| topic.split(':').next()?.parse().ok()).collect();
     let is_allowed = |topic: &&Topic| allows_topic(acl, **topic, &namespace);
     match requested.iter().find(|topic| !is_allowed(topic)) {
@@ -89,17 +89,17 @@ fn require_topics(req: &ApiRequest, topics: &[&str]) -> Result<(), ApiError> {
 }
 
 fn allows_topic(acl: &Acl, topic: Topic, namespace: &str) -> bool {
-    let has = |capability| match namespace {
-        "*" => acl.allows_in_some_namespace(capability),
+    let has_capability = |capability| match namespace {
+        "*" => acl.allows_in_any_namespace(capability),
         _ => acl.allows_namespace(namespace, capability),
     };
     match topic {
         Topic::Job | Topic::Allocation | Topic::Evaluation | Topic::Deployment | Topic::Service => {
-            has(Capability::ReadJob)
+            has_capability(Capability::ReadJob)
         }
-        Topic::CsiVolume => has(Capability::CsiReadVolume),
-        Topic::HostVolume => has(Capability::HostVolumeRead),
-        Topic::Variable => acl.allows_some_variable(namespace),
+        Topic::CsiVolume => has_capability(Capability::CsiReadVolume),
+        Topic::HostVolume => has_capability(Capability::HostVolumeRead),
+        Topic::Variable => acl.allows_any_variable(namespace),
         Topic::Node => acl.allows_node(Level::Read),
         Topic::NodePool
         | Topic::AclPolicy
@@ -121,15 +121,15 @@ fn is_visible(acl: &Acl, event: &Event) -> bool {
     }
 }
 
-async fn next(subscription: &mut Subscription, acl: &Acl) -> (Bytes, Step) {
-    match tokio::time::timeout(HEARTBEAT, subscription.next_where(&|event| is_visible(acl, event))).await {
+async fn next_line(subscription: &mut Subscription, acl: &Acl) -> (Bytes, StreamState) {
+    match tokio::time::timeout(HEARTBEAT_INTERVAL, subscription.next_where(&|event| is_visible(acl, event))).await {
         Ok(Ok(mut line)) => {
             line.push('\n');
-            (Bytes::from(line), Step::Streaming)
+            (Bytes::from(line), StreamState::Streaming)
         }
         // The last line reports why the stream ended.
-        Ok(Err(reason)) => (Bytes::from(format!("{}\n", json!({ "Error": reason.to_string() }))), Step::End),
-        Err(_) => (heartbeat(), Step::Streaming),
+        Ok(Err(reason)) => (Bytes::from(format!("{}\n", json!({ "Error": reason.to_string() }))), StreamState::End),
+        Err(_) => (heartbeat(), StreamState::Streaming),
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_idle_stream_sends_heartbeats() {
         let mut subscription = Events::default().subscribe(Filter::new([], "*"), 0);
-        let (line, step) = next(&mut subscription, &Acl::management()).await;
-        assert!(line == "{}\n" && matches!(step, Step::Streaming), "{line:?}");
+        let (line, state) = next_line(&mut subscription, &Acl::management()).await;
+        assert!(line == "{}\n" && matches!(state, StreamState::Streaming), "{line:?}");
     }
 }

@@ -9,30 +9,30 @@ use axum::response::IntoResponse as _;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
 use nomadd_client::Client;
-use nomadd_client::exec::{ExecControl, ExecSession, Input, Output, TerminalSize};
+use nomadd_client::exec::{ExecControl, ExecInput, ExecOutput, ExecSession, TerminalSize};
 use nomadd_model::{AllocationId, Bytes, api_struct};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::app::App;
-use crate::authorize::{self, Guard};
+use crate::authorize::{self, PermissionGuard};
 use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::ApiResult;
 
 /// The largest frame from a client, in bytes.
-const MAX_FRAME: usize = 1 << 20;
+const MAX_FRAME_BYTES: usize = 1 << 20;
 /// How much is read from the command at a time, in bytes.
-const CHUNK: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// How many output chunks are buffered for a slow client.
 const OUTPUT_BUFFER_CHUNKS: usize = 16;
 /// How long a terminal is still read after its command has exited.
 const TERMINAL_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait for the client to close after the last frame.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a browser has to send its token.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-const NO_SOCKET: &str = "websocket connection not found in context";
+const NO_WEBSOCKET_ERROR: &str = "websocket connection not found in context";
 
 api_struct! {
     /// A frame in either direction.
@@ -64,13 +64,13 @@ api_struct! {
 pub async fn exec(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let command = serde_json::from_str(req.text("command"))
         .map_err(|error| ApiError::bad_request(format!("command must be a JSON array of strings: {error}")));
-    open(app, req, id.to_owned(), move |_, _, _| command).await
+    open_session(app, req, id.to_owned(), move |_, _, _| command).await
 }
 
 /// `GET /v1/job/ID/action`: an exec session whose command is in the allocation's version of the job.
 pub async fn action(app: &App, req: ApiRequest, job: &str) -> ApiResult {
     let (id, name, job) = (req.text("allocID").to_owned(), req.text("action").to_owned(), job.to_owned());
-    open(app, req, id, move |client, id, task| {
+    open_session(app, req, id, move |client, id, task| {
         if client.allocation(id).is_some_and(|assigned| assigned.allocation.job_id != job.as_str()) {
             return Err(ApiError::bad_request(format!("job {job} does not have allocation {id}")));
         }
@@ -81,30 +81,31 @@ pub async fn action(app: &App, req: ApiRequest, job: &str) -> ApiResult {
 
 /// Upgrades to a WebSocket and runs the command. A browser cannot set headers on a WebSocket, so with `ws_handshake`
 /// the token arrives in the first frame, and authorization waits for it.
-async fn open(
+async fn open_session(
     app: &App,
     mut req: ApiRequest,
     id: String,
     command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, ApiError> + Send + 'static,
 ) -> ApiResult {
     app.check_region(req.text("region"))?;
-    let (app, task, secret) = (app.clone(), req.text("task").to_owned(), authorize::secret(&req.headers).to_owned());
+    let (app, task, secret) =
+        (app.clone(), req.text("task").to_owned(), authorize::token_from_headers(&req.headers).to_owned());
     let has_handshake = req.flag("ws_handshake")? && req.upgrade.is_some() && app.info.acl_enabled;
     let terminal = req.flag("tty")?.then_some(TerminalSize { rows: 24, columns: 80 });
     let is_upgrade = req.upgrade.is_some();
     let prepare = move |secret: String| async move {
-        let guard = authorize::exec(&app, &secret, &id, &task).await?;
+        let guard = authorize::authorize_exec(&app, &secret, &id, &task).await?;
         if !is_upgrade {
-            return Err(ApiError::internal(NO_SOCKET));
+            return Err(ApiError::internal(NO_WEBSOCKET_ERROR));
         }
         let client = app.client_for_allocation(&id)?.clone();
-        let known = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
-        let id = known.ok_or_else(|| ApiError::unknown_allocation(&id))?;
+        let local_id = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
+        let id = local_id.ok_or_else(|| ApiError::unknown_allocation(&id))?;
         let command = command(&client, id, &task)?;
         Ok(Session { client, id, task, command, terminal, guard })
     };
-    let upgrade = req.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME));
-    let upgrade = move || upgrade.ok_or_else(|| ApiError::internal(NO_SOCKET));
+    let upgrade = req.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME_BYTES));
+    let upgrade = move || upgrade.ok_or_else(|| ApiError::internal(NO_WEBSOCKET_ERROR));
     if !has_handshake {
         let session = prepare(secret).await?;
         return Ok(upgrade()?.on_upgrade(|socket| session.run(socket)).into_response());
@@ -112,11 +113,11 @@ async fn open(
     let response = upgrade()?.on_upgrade(|mut socket| async move {
         let session = match handshake(&mut socket).await {
             Ok(token) => prepare(if token.is_empty() { secret } else { token }).await,
-            Err(failure) => Err(failure),
+            Err(error) => Err(error),
         };
         match session {
             Ok(session) => session.run(socket).await,
-            Err(failure) => drop(socket.send(close_frame(close_code::ERROR, &failure.to_string())).await),
+            Err(error) => drop(socket.send(close_frame(close_code::ERROR, &error.to_string())).await),
         }
     });
     Ok(response.into_response())
@@ -139,7 +140,7 @@ struct Session {
     task: String,
     command: Vec<String>,
     terminal: Option<TerminalSize>,
-    guard: Option<Guard>,
+    guard: Option<PermissionGuard>,
 }
 
 impl Session {
@@ -154,7 +155,7 @@ impl Session {
             // Dropping the session kills the command.
             (Ok(session), Some(guard)) => tokio::select! {
                 () = serve(socket, session, terminal.is_some()) => {}
-                _ = guard.revoked() => {}
+                _ = guard.wait_until_revoked() => {}
             },
             // The client may have disconnected already.
             (Err(error), _) => {
@@ -166,7 +167,7 @@ impl Session {
 
 fn close_frame(code: u16, reason: &str) -> Message {
     // A close frame carries 123 bytes at most.
-    let end = (0..=reason.len().min(120)).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0);
+    let end = (0..=reason.len().min(120)).rev().find(|index| reason.is_char_boundary(*index)).unwrap_or(0);
     Message::Close(Some(CloseFrame { code, reason: reason[..end].to_owned().into() }))
 }
 
@@ -187,11 +188,11 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         }
         tokio::time::sleep(TERMINAL_GRACE).await;
     };
-    let read = async {
+    let read_output = async {
         // The exit status is sent after both output streams have ended.
         tokio::join!(
-            read(stdout, sender.clone(), OutputStream::Stdout, stop_reading),
-            read(stderr, sender.clone(), OutputStream::Stderr, std::future::pending())
+            forward_output(stdout, sender.clone(), OutputStream::Stdout, stop_reading),
+            forward_output(stderr, sender.clone(), OutputStream::Stderr, std::future::pending())
         );
         drop(sender);
         control.wait().await.exit_code
@@ -203,7 +204,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         Ok::<_, axum::Error>(())
     };
     let finished = async {
-        let (code, sent) = tokio::join!(read, sent);
+        let (code, sent) = tokio::join!(read_output, sent);
         sent?;
         // As in Nomad, the last frame waits until the client closes stdin. A terminal never does.
         if !has_terminal {
@@ -223,7 +224,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
             let _best_effort = send(&mut to_client, &last).await;
             let _best_effort = to_client.send(Message::Close(None)).await;
             // Drain remaining input: closing with unread data resets the socket and can discard the last frame.
-            let _drained = tokio::time::timeout(LINGER, input_task).await;
+            let _drained = tokio::time::timeout(LINGER_TIMEOUT, input_task).await;
         }
         Err(reason) if !reason.is_empty() => {
             let _best_effort = to_client.send(close_frame(close_code::ERROR, &reason)).await;
@@ -240,9 +241,9 @@ enum OutputStream {
 
 /// Reads one output stream to its end, or until `stop_reading` completes and no data is ready. The bounded channel
 /// applies backpressure from a slow client.
-async fn read(
-    mut from: Output,
-    to: mpsc::Sender<Frame>,
+async fn forward_output(
+    mut reader: ExecOutput,
+    frames: mpsc::Sender<Frame>,
     output_stream: OutputStream,
     stop_reading: impl Future<Output = ()>,
 ) {
@@ -251,43 +252,43 @@ async fn read(
         OutputStream::Stderr => Frame { stderr: Some(chunk), ..Frame::default() },
     };
     let mut stop_reading = std::pin::pin!(stop_reading);
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let read = tokio::select! {
             // Prefer data that is ready.
             biased;
-            read = from.read(&mut buffer) => read,
+            read = reader.read(&mut buffer) => read,
             () = &mut stop_reading => break,
         };
         let Ok(count @ 1..) = read else { break };
         let data = Bytes(buffer[..count].to_vec());
-        if to.send(to_frame(Chunk { data, close: false })).await.is_err() {
+        if frames.send(to_frame(Chunk { data, close: false })).await.is_err() {
             return;
         }
     }
-    let _best_effort = to.send(to_frame(Chunk { data: Bytes::default(), close: true })).await;
+    let _best_effort = frames.send(to_frame(Chunk { data: Bytes::default(), close: true })).await;
 }
 
 /// Decodes a frame from the client. WebSocket control messages give `None`.
-fn input(message: Message) -> Result<Option<Frame>, String> {
-    let read = match &message {
+fn decode_frame(message: Message) -> Result<Option<Frame>, String> {
+    let decoded = match &message {
         Message::Text(text) => serde_json::from_str(text.as_str()),
         Message::Binary(bytes) => serde_json::from_slice(bytes),
         _ => return Ok(None),
     };
-    read.map(Some).map_err(|error| format!("the frame cannot be read: {error}"))
+    decoded.map(Some).map_err(|error| format!("the frame cannot be read: {error}"))
 }
 
 /// Forwards the client's input until it disconnects. Returns the error for an invalid frame, or an empty string.
 async fn forward_input(
-    mut from: SplitStream<WebSocket>,
-    stdin: Input,
+    mut from_client: SplitStream<WebSocket>,
+    stdin: ExecInput,
     control: &ExecControl,
     closed: oneshot::Sender<()>,
 ) -> String {
     let (mut stdin, mut closed) = (Some(stdin), Some(closed));
-    while let Some(Ok(message)) = from.next().await {
-        let frame = match input(message) {
+    while let Some(Ok(message)) = from_client.next().await {
+        let frame = match decode_frame(message) {
             Ok(Some(frame)) => frame,
             Ok(None) => continue,
             Err(reason) => return reason,

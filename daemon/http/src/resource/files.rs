@@ -26,7 +26,7 @@ impl From<FsError> for ApiError {
 
 /// The files of the allocation in the path. A malformed ID is a 404, like an unknown one.
 pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationFiles, ApiError> {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
     app.client_for_allocation(id)?.files(id.parse().map_err(|_| unknown())?).map_err(|error| match error {
@@ -36,7 +36,7 @@ pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<Allocatio
 }
 
 /// The path parameter, which must not be empty.
-pub fn path(req: &ApiRequest) -> Result<&str, ApiError> {
+pub fn required_path(req: &ApiRequest) -> Result<&str, ApiError> {
     match req.text("path") {
         "" => Err(ApiError::bad_request("must provide a file path")),
         path if path.contains('\0') => {
@@ -49,20 +49,20 @@ pub fn path(req: &ApiRequest) -> Result<&str, ApiError> {
 /// `GET /v1/client/fs/ls/ID`.
 pub async fn list(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = for_allocation(app, &req, id)?;
-    let path = if req.text("path").is_empty() { "/" } else { path(&req)? };
+    let path = if req.text("path").is_empty() { "/" } else { required_path(&req)? };
     response::json(&req, &files.list(path).await?)
 }
 
 /// `GET /v1/client/fs/stat/ID`.
 pub async fn stat(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = for_allocation(app, &req, id)?;
-    response::json(&req, &files.stat(path(&req)?).await?)
+    response::json(&req, &files.stat(required_path(&req)?).await?)
 }
 
 /// `GET /v1/client/fs/cat/ID`.
 pub async fn cat(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = for_allocation(app, &req, id)?;
-    file_response(files.read(path(&req)?, 0, None).await?)
+    file_response(files.read(required_path(&req)?, 0, None).await?)
 }
 
 /// `GET /v1/client/fs/readat/ID`.
@@ -76,18 +76,18 @@ pub async fn read_at(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let offset = number("offset")?;
     // Without a limit everything is read.
     let limit = if req.text("limit").is_empty() { None } else { u64::try_from(number("limit")?).ok() };
-    file_response(files.read(path(&req)?, offset, limit).await?)
+    file_response(files.read(required_path(&req)?, offset, limit).await?)
 }
 
 /// `GET /v1/client/allocation/ID/snapshot`: a tar stream of `alloc/data` and the tasks' `local`, for the replacement on
 /// another node. It redirects if another allocation still holds the files.
 pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
     let chunks = match app.client_for_allocation(id)?.snapshot(id.parse().map_err(|_| unknown())?).await {
         Ok(chunks) => chunks,
-        Err(FsError::LeftWith(other)) => return redirect_to(other),
+        Err(FsError::HeldByPredecessor(holder)) => return redirect_to(holder),
         Err(_) => return Err(unknown()),
     };
     let body = stream::unfold(chunks, |mut chunks| async move { Some((chunks.recv().await?, chunks)) });
@@ -95,9 +95,9 @@ pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 }
 
 /// Redirects to the snapshot of the allocation that holds the files.
-fn redirect_to(other: AllocationId) -> ApiResult {
+fn redirect_to(holder: AllocationId) -> ApiResult {
     let location =
-        HeaderValue::try_from(format!("/v1/client/allocation/{other}/snapshot")).map_err(ApiError::internal)?;
+        HeaderValue::try_from(format!("/v1/client/allocation/{holder}/snapshot")).map_err(ApiError::internal)?;
     let mut response = response::status(StatusCode::TEMPORARY_REDIRECT);
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)

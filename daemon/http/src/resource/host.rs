@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 
-use nomadd_runtime::tasks::{End, TaskKind};
+use nomadd_runtime::tasks::{ExitPolicy, TaskKind};
 use serde_json::{Value, json};
 
 use crate::app::App;
@@ -25,37 +25,37 @@ const LOCAL_FILE_SYSTEMS: &[&str] =
 /// `GET /v1/agent/tasks`: the process's long-lived tasks by kind, with the consequence of their exit, and its threads,
 /// which show where an agent hangs.
 pub async fn tasks(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
-    let running = app.runtime.tasks.running();
+    let running = app.runtime.tasks.running_counts();
     let body = json!({
-        "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": rows(&running),
+        "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": task_rows(&running),
         // Read on this thread, because the pool's threads may be the ones that hang.
         "Threads": threads(),
     });
     response::json(&req, &body)
 }
 
-fn rows(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
-    let row = |(kind, count): (&TaskKind, &usize)| json!({ "Kind": kind.api_name(), "Count": count, "NeededByTheAgent": kind.end() == End::Fatal });
+fn task_rows(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
+    let row = |(kind, count): (&TaskKind, &usize)| json!({ "Kind": kind.api_name(), "Count": count, "NeededByTheAgent": kind.exit_policy() == ExitPolicy::Fatal });
     running.iter().map(row).collect()
 }
 
 /// The threads of this process as the kernel sees them.
 fn threads() -> Vec<Value> {
-    let all = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let entries = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let row = |entry: std::fs::DirEntry| {
-        let read_file = |file: &str| text(entry.path().join(file));
-        thread(&entry.file_name().to_string_lossy(), &read_file("comm"), &read_file("stat"), &read_file("wchan"))
+        let read_file = |file: &str| read_text(entry.path().join(file));
+        thread_row(&entry.file_name().to_string_lossy(), &read_file("comm"), &read_file("stat"), &read_file("wchan"))
     };
-    all.filter_map(row).collect()
+    entries.filter_map(row).collect()
 }
 
 /// Describes a thread from its files in /proc. The kernel reports CPU time in hundredths of a second.
-fn thread(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Value> {
+fn thread_row(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Value> {
     // The name in `stat` can contain any character, including parentheses.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks = |index: usize| fields.get(index).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
+    let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
     Some(json!({
         "ID": id, "Name": name.trim_end(), "State": fields.first(),
         "WaitsIn": if wait_channel == "0" { "" } else { wait_channel },
@@ -65,21 +65,21 @@ fn thread(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Value>
 
 /// `GET /v1/agent/host`, with `enable_debug` only, as in Nomad.
 pub async fn host(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
     if !app.info.debug {
         return Err(ApiError::forbidden("Permission denied"));
     }
-    let data = app.runtime.pool.run(data).await.map_err(ApiError::internal)?;
+    let data = app.runtime.pool.run(host_data).await.map_err(ApiError::internal)?;
     response::json(&req, &json!({ "AgentID": app.info.name, "HostData": data }))
 }
 
-fn data() -> Value {
+fn host_data() -> Value {
     json!({
-        "OS": system(),
-        "Network": network(),
-        "ResolvConf": text("/etc/resolv.conf"),
-        "Hosts": text("/etc/hosts"),
+        "OS": os_description(),
+        "Network": network_rows(),
+        "ResolvConf": read_text("/etc/resolv.conf"),
+        "Hosts": read_text("/etc/hosts"),
         "Environment": std::env::vars_os().map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
             let reported = EXPOSED_VARIABLES.contains(&name.as_str());
@@ -91,7 +91,7 @@ fn data() -> Value {
 }
 
 /// The start of a file; "" if it cannot be read.
-fn text(path: impl AsRef<Path>) -> String {
+fn read_text(path: impl AsRef<Path>) -> String {
     let mut bytes = Vec::new();
     // A missing file gives an empty string.
     let _read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
@@ -99,14 +99,14 @@ fn text(path: impl AsRef<Path>) -> String {
 }
 
 /// `Linux 6.1.0 (Debian GNU/Linux 12 (bookworm))`.
-fn system() -> String {
-    let release = text("/etc/os-release");
+fn os_description() -> String {
+    let release = read_text("/etc/os-release");
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME=")).unwrap_or_default().trim_matches('"');
-    format!("Linux {} ({name})", text("/proc/sys/kernel/osrelease").trim())
+    format!("Linux {} ({name})", read_text("/proc/sys/kernel/osrelease").trim())
 }
 
 /// One row for each address of each interface.
-fn network() -> Vec<BTreeMap<&'static str, String>> {
+fn network_rows() -> Vec<BTreeMap<&'static str, String>> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let row = |entry: nix::ifaddrs::InterfaceAddress| {
         let address = entry.address?;
@@ -115,8 +115,9 @@ fn network() -> Vec<BTreeMap<&'static str, String>> {
             (_, Some(v6)) => v6.ip().to_string(),
             _ => return None,
         };
-        let read_attribute =
-            |file: &str| text(Path::new("/sys/class/net").join(&entry.interface_name).join(file)).trim().to_owned();
+        let read_attribute = |file: &str| {
+            read_text(Path::new("/sys/class/net").join(&entry.interface_name).join(file)).trim().to_owned()
+        };
         Some(BTreeMap::from([
             ("state", read_attribute("operstate")),
             ("mtu", read_attribute("mtu")),
@@ -130,10 +131,10 @@ fn network() -> Vec<BTreeMap<&'static str, String>> {
 
 /// The size and usage of the local file systems by mount point, in MiB.
 fn disks() -> BTreeMap<String, Value> {
-    let mounts = text("/proc/mounts");
+    let mounts = read_text("/proc/mounts");
     let mount_points = mounts.lines().filter_map(|line| {
-        let mut words = line.split(' ').skip(1);
-        let (mount_point, kind) = (words.next()?, words.next()?);
+        let mut fields = line.split(' ').skip(1);
+        let (mount_point, kind) = (fields.next()?, fields.next()?);
         // Skip the small secrets file system of each task: there are many, and they are not informative.
         (LOCAL_FILE_SYSTEMS.contains(&kind) && !mount_point.ends_with("/secrets")).then_some(mount_point)
     });
@@ -152,7 +153,7 @@ mod tests {
 
     #[test]
     fn tasks_are_reported_by_kind_with_their_exit_policy() {
-        let rows = rows(&BTreeMap::from([(TaskKind::PlanApplier, 1), (TaskKind::HttpConnection, 3)]));
+        let rows = task_rows(&BTreeMap::from([(TaskKind::PlanApplier, 1), (TaskKind::HttpConnection, 3)]));
         assert_eq!(rows[0], json!({ "Kind": "HttpConnection", "Count": 3, "NeededByTheAgent": false }));
         assert_eq!(rows[1], json!({ "Kind": "PlanApplier", "Count": 1, "NeededByTheAgent": true }));
     }
@@ -162,13 +163,13 @@ mod tests {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194304 1 0 0 0 25 5 0 0 20 0 9 0 100";
         let expected =
             json!({ "ID": "7", "Name": "a) b", "State": "S", "WaitsIn": "futex_do_wait", "CPUMilliseconds": 300 });
-        assert_eq!(thread("7", "a) b\n", stat, "futex_do_wait"), Some(expected));
+        assert_eq!(thread_row("7", "a) b\n", stat, "futex_do_wait"), Some(expected));
         assert!(threads().iter().any(|thread| thread["State"] == "R"), "the calling thread must be running");
     }
 
     #[test]
     fn host_data_omits_environment_values() {
-        let data = data();
+        let data = host_data();
         assert!(data["OS"].as_str().unwrap().starts_with("Linux "), "{data}");
         assert!(!data["Disk"].as_object().unwrap().is_empty(), "{data}");
         let environment = data["Environment"].as_object().unwrap();

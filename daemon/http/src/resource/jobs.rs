@@ -20,20 +20,22 @@ use crate::response::{self, ApiResult};
 use crate::{forward, view};
 
 pub use read::{
-    actions, allocations, dependencies, deployment, deployments, evaluations, submission, summary, versions, why,
+    actions, allocations, dependencies, deployment, deployments, evaluations, explain, submission, summary, versions,
 };
 pub use statuses::{Page, statuses};
-pub use write::{dispatch, dispatch_payload, evaluate, one, periodic_force, plan, revert, scale, stable, tag_version};
+pub use write::{
+    dispatch, dispatch_payload, evaluate, handle, periodic_force, plan, revert, scale, set_stable, tag_version,
+};
 
 /// The largest job file that the server parses, in bytes.
-const MAX_SOURCE: usize = 1_000_000;
+const MAX_SOURCE_BYTES: usize = 1_000_000;
 
 /// `/v1/jobs`: list and register.
 pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return register(app, req, None).await;
     }
-    req.must_get()?;
+    req.require_get()?;
     list(app, req).await
 }
 
@@ -49,7 +51,7 @@ async fn list(app: &App, req: ApiRequest) -> ApiResult {
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
             |token| token.split_once('.').map(|(namespace, id)| (Text::from(namespace), Text::from(id))),
-            |paging, job| paging.passes(&***job, nomadd_model::Job::FIELDS),
+            |paging, job| paging.matches_filter(&***job, nomadd_model::Job::FIELDS),
             |job| view::job_stub(state, job, with_meta),
         )?;
         blocking::serialize_page(&req, page)
@@ -74,10 +76,10 @@ async fn register(app: &App, mut req: ApiRequest, id: Option<&str>) -> ApiResult
         return Err(ApiError::bad_request("Job ID hasn't been provided"));
     }
     set_namespace(&req, &request.namespace, job);
-    authorize_job(&req.access, job, &[Capability::RegisterJob])?;
+    authorize_job(&req.authorization, job, &[Capability::RegisterJob])?;
     app.check_region(job.region.as_deref().filter(|region| *region != "global").unwrap_or_default())?;
     let (index, result) = jobs::register(app.server()?, &caller, request).await?;
-    response::written_with_meta(&req, index, &result)
+    response::for_write_with_meta(&req, index, &result)
 }
 
 /// The job's region, if it is another region and the request does not name one.
@@ -95,14 +97,14 @@ fn set_namespace(req: &ApiRequest, body_namespace: &str, job: &mut nomadd_model:
 
 /// `POST /v1/jobs/parse`. File functions are disabled.
 pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let request: JobsParseRequest = req.json().await?;
     if request.job_hcl.is_empty() {
         return Err(ApiError::bad_request("Job spec is empty"));
     }
-    if request.job_hcl.len() > MAX_SOURCE {
+    if request.job_hcl.len() > MAX_SOURCE_BYTES {
         return Err(ApiError::bad_request(format!(
-            "Failed to parse job: it has {} bytes; at most {MAX_SOURCE} are allowed",
+            "Failed to parse job: it has {} bytes; at most {MAX_SOURCE_BYTES} are allowed",
             request.job_hcl.len()
         )));
     }
@@ -127,12 +129,12 @@ pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
 
 /// `PUT /v1/validate/job`.
 pub async fn validate(app: &App, mut req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let caller = app.caller(&req)?;
     let mut request: JobValidateRequest = req.json().await?;
     let job = request.job.as_mut().ok_or_else(|| ApiError::bad_request("Job must be specified"))?;
     set_namespace(&req, &request.namespace, job);
-    req.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
+    req.authorization.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
     let result = jobs::validate(app.server()?, &caller, request)?;
     response::json(&req, &result)
 }

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use nomadd_client::fs::Stream;
-use nomadd_client::journal::{End, JournalError, Lines, Query};
+use nomadd_client::journal::{FollowMode, JournalError, Lines, Query};
 use nomadd_model::{JournalLine, Time};
 use regex::{Regex, RegexBuilder};
 use serde_json::json;
@@ -22,12 +22,12 @@ use crate::response::{self, ApiResult};
 
 /// The maximum number of concurrent readers; each runs its own process.
 const MAX_READERS: usize = 16;
-static SLOTS: Semaphore = Semaphore::const_new(MAX_READERS);
+static READER_SLOTS: Semaphore = Semaphore::const_new(MAX_READERS);
 /// The heartbeat interval of an idle stream.
-const HEARTBEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum length of a pattern, and the maximum size of its compiled form, in bytes.
 const MAX_PATTERN_BYTES: usize = 1000;
-const PATTERN_MEMORY: usize = 1 << 20;
+const MAX_COMPILED_PATTERN_BYTES: usize = 1 << 20;
 /// Lines that are ready together are batched up to this many bytes.
 const CHUNK_BYTES: usize = 32 << 10;
 
@@ -41,7 +41,7 @@ struct Reader {
 /// `GET /v1/client/journal`: the lines of a job (`job`, `namespace`), optionally narrowed by `group`, `task`, `type`
 /// (`stdout`, `stderr`), time (`since`, `until`, in nanoseconds) and pattern (`grep`). `follow` waits for more.
 pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     require_local_node(app, &req)?;
     let non_empty = |name: &str| Some(req.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
     let query = Query {
@@ -57,18 +57,18 @@ pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
         },
         since: req.number("since")?.map(Time),
         until: req.number("until")?.map(Time),
-        end: if req.flag("follow")? { End::Waits } else { End::Ends },
+        follow: if req.flag("follow")? { FollowMode::Follow } else { FollowMode::StopAtEnd },
     };
     let pattern = non_empty("grep").map(|text| pattern(&text)).transpose()?;
-    let slot = SLOTS.try_acquire().map_err(|_| {
+    let slot = READER_SLOTS.try_acquire().map_err(|_| {
         let text = format!("{MAX_READERS} requests are already reading this node's journal; try again in a moment");
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, text)
     })?;
     let reader = Reader { lines: app.client()?.journal(query)?, pattern, _slot: slot };
     let chunks = stream::unfold(Some(reader), |reader| async {
         let mut reader = reader?;
-        let (chunk, more) = reader.chunk().await;
-        Some((Ok::<_, Infallible>(chunk), more.then_some(reader)))
+        let (chunk, has_more) = reader.next_chunk().await;
+        Some((Ok::<_, Infallible>(chunk), has_more.then_some(reader)))
     });
     Ok(response::with_content_type("application/json", Body::from_stream(chunks.fuse())))
 }
@@ -77,7 +77,7 @@ fn pattern(text: &str) -> Result<Regex, ApiError> {
     if text.len() > MAX_PATTERN_BYTES {
         return Err(ApiError::bad_request(format!("the grep pattern is longer than {MAX_PATTERN_BYTES} bytes")));
     }
-    RegexBuilder::new(text).size_limit(PATTERN_MEMORY).build().map_err(|error| {
+    RegexBuilder::new(text).size_limit(MAX_COMPILED_PATTERN_BYTES).build().map_err(|error| {
         let reason = error.to_string().replace('\n', " ");
         ApiError::bad_request(format!("the grep pattern {text:?} is not a valid regular expression: {reason}"))
     })
@@ -85,9 +85,9 @@ fn pattern(text: &str) -> Result<Regex, ApiError> {
 
 impl Reader {
     /// Returns the next lines, a heartbeat or a final error, and whether more may follow.
-    async fn chunk(&mut self) -> (Bytes, bool) {
+    async fn next_chunk(&mut self) -> (Bytes, bool) {
         let mut chunk = Vec::new();
-        let deadline = tokio::time::Instant::now() + HEARTBEAT;
+        let deadline = tokio::time::Instant::now() + HEARTBEAT_INTERVAL;
         loop {
             // Batch the lines that are ready, without waiting for more.
             let next = match chunk.is_empty() {
@@ -126,7 +126,7 @@ impl Reader {
 impl From<JournalError> for ApiError {
     fn from(error: JournalError) -> Self {
         let status = match error {
-            JournalError::None | JournalError::Off => StatusCode::NOT_IMPLEMENTED,
+            JournalError::Unavailable | JournalError::Disabled => StatusCode::NOT_IMPLEMENTED,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, nomadd_text::error_chain(&error))

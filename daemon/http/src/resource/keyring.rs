@@ -12,7 +12,7 @@ use crate::response::{self, ApiResult};
 
 /// `PUT /v1/operator/keyring/rotate`; `full=true` also re-encrypts everything with the new key.
 pub async fn rotate(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     if !matches!(req.text("publish_time"), "" | "0") {
         return Err(ApiError::bad_request("publish_time is not supported: rotate without it, at the time you want"));
     }
@@ -21,32 +21,32 @@ pub async fn rotate(app: &App, req: ApiRequest) -> ApiResult {
     }
     let rotation = if req.flag("full")? { Rotation::Full } else { Rotation::NewKey };
     let (index, key) = keyring::rotate(app.server()?, &app.caller(&req)?, rotation).await?;
-    response::written_with_index(&req, index, &json!({ "Key": key }))
+    response::for_write_with_index(&req, index, &json!({ "Key": key }))
 }
 
 /// `DELETE /v1/operator/keyring/key/ID`.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if req.method != Method::DELETE {
-        return Err(ApiError::method());
+        return Err(ApiError::method_not_allowed());
     }
     let id: KeyId = id.parse().map_err(|_| ApiError::not_found("root key not found"))?;
     let index = keyring::delete(app.server()?, &app.caller(&req)?, id).await?;
-    response::written_with_index(&req, index, &json!({}))
+    response::for_write_with_index(&req, index, &json!({}))
 }
 
 /// `GET /v1/operator/keyring/export`: the root keys, unencrypted.
 pub async fn export(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     response::json(&req, &keyring::export(app.server()?, &app.caller(&req)?)?)
 }
 
 /// `PUT /v1/operator/keyring/import`.
 pub async fn import(app: &App, mut req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     // The decoder's own message is left out, because it can quote a key.
     let keys = serde_json::from_slice(&req.bytes().await?).map_err(|_| {
         ApiError::bad_request("the body is not a list of root keys: send what `operator root keyring export` wrote")
     })?;
     let index = keyring::import(app.server()?, &app.caller(&req)?, keys).await?;
-    response::written_with_index(&req, index, &json!({}))
+    response::for_write_with_index(&req, index, &json!({}))
 }

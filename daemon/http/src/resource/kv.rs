@@ -14,27 +14,27 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 /// `/v1/kv/KEY`: read, list, write, delete.
-pub async fn one(app: &App, req: ApiRequest, key: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, key: &str) -> ApiResult {
     if ["acquire", "release"].iter().any(|name| req.parameter(name).is_some()) {
         return Err(ApiError::not_implemented("sessions are not supported; use a variable's lock (nomadctl var lock)"));
     }
     if req.is_get() { read(app, req, key).await } else { write(app, req, key).await }
 }
 
-fn require(req: &ApiRequest, key: &str, level: Level) -> Result<(), ApiError> {
-    match req.access.acl.allows_kv(key, level) {
+fn require_level(req: &ApiRequest, key: &str, level: Level) -> Result<(), ApiError> {
+    match req.authorization.acl.allows_kv(key, level) {
         true => Ok(()),
         false => Err(denied(format_args!("kv {key:?} {{ policy = \"{level}\" }}"))),
     }
 }
 
 async fn read(app: &App, req: ApiRequest, key: &str) -> ApiResult {
-    let (server, acl) = (app.server()?, &req.access.acl);
+    let (server, acl) = (app.server()?, &req.authorization.acl);
     let (only_keys, recurse) = (req.flag("keys")?, req.flag("recurse")?);
     if !only_keys && !recurse {
-        require(&req, key, Level::Read)?;
+        require_level(&req, key, Level::Read)?;
     }
-    let (meta, state) = blocking::changed(app, &req, &[Table::Kv]).await?;
+    let (meta, state) = blocking::wait_for_change(app, &req, &[Table::Kv]).await?;
     let entries = match (only_keys, recurse) {
         (true, _) => kv::list(server, &state, key, |key| acl.allows_kv(key, Level::List))?,
         (_, true) => kv::list(server, &state, key, |key| acl.allows_kv(key, Level::Read))?,
@@ -55,30 +55,30 @@ async fn read(app: &App, req: ApiRequest, key: &str) -> ApiResult {
         }
         entries => response::json(&req, entries)?,
     };
-    response::put_meta(&mut response, &meta);
+    response::set_meta_headers(&mut response, &meta);
     response.headers_mut().insert("X-Consul-Index", HeaderValue::from(meta.index.max(1)));
     Ok(response)
 }
 
 /// A key up to and including the first separator after the prefix.
-fn up_to_separator<'a>(key: &'a str, prefix: usize, separator: &str) -> &'a str {
-    let found = key.get(prefix..).filter(|_| !separator.is_empty()).and_then(|rest| rest.find(separator));
-    found.map_or(key, |at| &key[..prefix + at + separator.len()])
+fn up_to_separator<'a>(key: &'a str, prefix_length: usize, separator: &str) -> &'a str {
+    let found = key.get(prefix_length..).filter(|_| !separator.is_empty()).and_then(|rest| rest.find(separator));
+    found.map_or(key, |offset| &key[..prefix_length + offset + separator.len()])
 }
 
 async fn write(app: &App, mut req: ApiRequest, key: &str) -> ApiResult {
     let operation = match req.method {
         Method::DELETE if req.flag("recurse")? => KvOperation::DeleteTree,
         Method::DELETE => KvOperation::Delete,
-        _ => req.must_put().map(|()| KvOperation::Set)?,
+        _ => req.require_put().map(|()| KvOperation::Set)?,
     };
     if operation != KvOperation::DeleteTree {
-        require(&req, key, Level::Write)?;
-    } else if !req.access.acl.allows_kv_tree_write(key) {
+        require_level(&req, key, Level::Write)?;
+    } else if !req.authorization.acl.allows_kv_tree_write(key) {
         return Err(denied(format_args!("write on every key that starts with {key:?}")));
     }
-    let value = Redacted(Bytes(req.limited(MAX_KV_VALUE_BYTES).await?.to_vec()));
+    let value = Redacted(Bytes(req.bytes_with_limit(MAX_KV_VALUE_BYTES).await?.to_vec()));
     let (flags, cas) = (req.number("flags")?.unwrap_or(0), req.number("cas")?);
     let (index, written) = kv::write(app.server()?, KvWrite { operation, key: key.into(), flags, value, cas }).await?;
-    response::written(&req, index, &written)
+    response::for_write(&req, index, &written)
 }

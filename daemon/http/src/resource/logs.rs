@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use nomadd_client::fs::{Follow, FsError, FsErrorKind, Origin, Stream};
+use nomadd_client::fs::{FollowMode, FsError, FsErrorKind, OffsetOrigin, Stream};
 use nomadd_model::StreamFrame;
 
 use super::files;
@@ -17,18 +17,18 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 /// The heartbeat interval of an idle stream.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A source of stream frames: a file or a task's log.
-trait Framed: Send + 'static {
+trait FrameSource: Send + 'static {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Option<StreamFrame>, FsError>> + Send + '_>>;
 }
-impl Framed for nomadd_client::fs::FileStream {
+impl FrameSource for nomadd_client::fs::FileStream {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Option<StreamFrame>, FsError>> + Send + '_>> {
         Box::pin(Self::next(self))
     }
 }
-impl Framed for nomadd_client::fs::LogStream {
+impl FrameSource for nomadd_client::fs::LogStream {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Option<StreamFrame>, FsError>> + Send + '_>> {
         Box::pin(Self::next(self))
     }
@@ -37,9 +37,13 @@ impl Framed for nomadd_client::fs::LogStream {
 /// `GET /v1/client/fs/stream/ID`.
 pub async fn stream(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = files::for_allocation(app, &req, id)?;
-    let path = files::path(&req)?;
+    let path = files::required_path(&req)?;
     // `follow` defaults to true here.
-    let follow = if req.parameter("follow").is_some() && !req.flag("follow")? { Follow::No } else { Follow::Yes };
+    let follow = if req.parameter("follow").is_some() && !req.flag("follow")? {
+        FollowMode::StopAtEnd
+    } else {
+        FollowMode::WaitForData
+    };
     let source = files.stream(path, origin(&req)?, offset(&req)?, follow).await;
     // Nomad returns 400 for a missing file here, and 404 on the other routes.
     let source = source.map_err(|error| match error.kind() {
@@ -47,7 +51,7 @@ pub async fn stream(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         _ => error.into(),
     })?;
     let plain = req.flag("plain")?;
-    Ok(response::with_content_type("text/plain; charset=utf-8", frames(source, plain)))
+    Ok(response::with_content_type("text/plain; charset=utf-8", frame_body(source, plain)))
 }
 
 /// `GET /v1/client/fs/logs/ID`.
@@ -62,16 +66,16 @@ pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         "stderr" => Stream::Stderr,
         _ => return Err(ApiError::bad_request("must provide log type (stdout/stderr)")),
     };
-    let follow = if req.flag("follow")? { Follow::Yes } else { Follow::No };
+    let follow = if req.flag("follow")? { FollowMode::WaitForData } else { FollowMode::StopAtEnd };
     let plain = req.flag("plain")?;
     let source = files.logs(task, kind, origin(&req)?, offset(&req)?, follow).await?;
-    Ok(response::with_content_type(if plain { "text/plain" } else { "application/json" }, frames(source, plain)))
+    Ok(response::with_content_type(if plain { "text/plain" } else { "application/json" }, frame_body(source, plain)))
 }
 
-fn origin(req: &ApiRequest) -> Result<Origin, ApiError> {
+fn origin(req: &ApiRequest) -> Result<OffsetOrigin, ApiError> {
     match req.text("origin") {
-        "" | "start" => Ok(Origin::Start),
-        "end" => Ok(Origin::End),
+        "" | "start" => Ok(OffsetOrigin::Start),
+        "end" => Ok(OffsetOrigin::End),
         other => Err(ApiError::bad_request(format!("invalid origin parameter {other:?}: start or end is expected"))),
     }
 }
@@ -82,11 +86,11 @@ fn offset(req: &ApiRequest) -> Result<i64, ApiError> {
 
 /// Streams JSON frames, or only their data if `plain`. Reading is driven by the client, so nothing is buffered for a
 /// slow one.
-fn frames(source: impl Framed, plain: bool) -> Body {
+fn frame_body(source: impl FrameSource, plain: bool) -> Body {
     let frames = stream::unfold(Some(source), move |source| async move {
         let mut source = source?;
         loop {
-            return match tokio::time::timeout(HEARTBEAT, source.next()).await {
+            return match tokio::time::timeout(HEARTBEAT_INTERVAL, source.next()).await {
                 Ok(Ok(Some(frame))) if plain => match frame.data.0.is_empty() {
                     true => continue,
                     false => Some((Ok(Bytes::from(frame.data.0)), Some(source))),

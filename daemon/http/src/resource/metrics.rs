@@ -23,7 +23,7 @@ fn gauges<const N: usize>(labels: &Labels, values: [(&'static str, f64); N]) -> 
 
 /// `GET /v1/metrics`.
 pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let as_text = match req.text("format") {
         "" => false,
         "prometheus" => true,
@@ -34,22 +34,22 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
         }
     };
     let mut samples = match &app.client {
-        Some(client) => node::read(app, client).await,
+        Some(client) => node::sample(app, client).await,
         None => Vec::new(),
     };
     // Only the leader reports job metrics, so that sums across servers count each job once. It is also the only one
     // that knows the servers' health.
-    let leader = app.server.clone().filter(Server::leads);
+    let leader = app.server.clone().filter(Server::is_leader);
     // Metrics are public, so no permissions are checked.
     if let Some(server) = &leader
         && let Ok(health) = operator::health(server, &Caller::anonymous())
     {
-        samples.extend(servers::read(&health));
+        samples.extend(servers::sample(&health));
     }
     let control = Arc::clone(&app.control);
     let collect_samples = move || {
         if let Some(server) = leader {
-            samples.extend(jobs::read(&server.state()));
+            samples.extend(jobs::sample(&server.state()));
         }
         samples
     };

@@ -17,33 +17,33 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return write(app, req, None).await;
     }
-    req.must_get()?;
+    req.require_get()?;
     let prefix = req.text("prefix").to_owned();
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Namespaces)], |state| {
         let page: Vec<Namespace> = state
             .namespaces()
             .filter(|namespace| {
-                namespace.name.starts_with(&prefix) && req.access.acl.allows_seeing_namespace(&namespace.name)
+                namespace.name.starts_with(&prefix) && req.authorization.acl.is_namespace_visible(&namespace.name)
             })
             .map(|n| Namespace::clone(n))
             .collect();
         Ok((state.table_index(Table::Namespaces), page))
     })
     .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 /// `/v1/namespace` and `/v1/namespace/NAME`: read, write, delete.
-pub async fn one(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
     if req.is_put() {
         return write(app, req, name).await;
     }
-    let Some(name) = name.filter(|name| !name.is_empty()) else { return Err(ApiError::method()) };
+    let Some(name) = name.filter(|name| !name.is_empty()) else { return Err(ApiError::method_not_allowed()) };
     if req.method == Method::DELETE {
         let index = namespaces::delete(app.server()?, &app.caller(&req)?, vec![name.into()]).await?;
-        return Ok(done(index));
+        return Ok(index_response(index));
     }
-    req.must_get()?;
+    req.require_get()?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::Namespaces)], |state| {
         Ok(match state.namespace(name) {
             Some(namespace) => (namespace.modify_index, Some(namespace.clone())),
@@ -51,7 +51,7 @@ pub async fn one(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("Namespace not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("Namespace not found").with_meta(&meta))?)
 }
 
 async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {
@@ -64,12 +64,12 @@ async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult 
         }
         _ => {}
     }
-    Ok(done(namespaces::upsert(app.server()?, &caller, vec![namespace]).await?))
+    Ok(index_response(namespaces::upsert(app.server()?, &caller, vec![namespace]).await?))
 }
 
 /// An empty response with the index of the write.
-pub(crate) fn done(index: u64) -> Response<Body> {
+pub(crate) fn index_response(index: u64) -> Response<Body> {
     let mut response = response::empty();
-    response::put_index(&mut response, index);
+    response::set_index_header(&mut response, index);
     response
 }

@@ -11,7 +11,7 @@ use crate::authorize::{Scope, Subject, decide};
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::done;
+use crate::resource::namespaces::index_response;
 use crate::response::{self, ApiResult};
 use crate::route::Access;
 use crate::{blocking, view};
@@ -21,37 +21,38 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return write(app, req, None).await;
     }
-    req.must_get()?;
+    req.require_get()?;
     let paging = Paging::from_request(&req)?;
     let prefix = req.text("prefix").to_owned();
-    let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
+    let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
         let page = paging.page(
             state.node_pools().filter(|pool| {
-                pool.name.starts_with(&prefix) && req.access.acl.allows_node_pool(&pool.name, PoolCapability::Read)
+                pool.name.starts_with(&prefix)
+                    && req.authorization.acl.allows_node_pool(&pool.name, PoolCapability::Read)
             }),
             |pool| pool.name.clone(),
             |pool| pool.name.to_string(),
             |token| Some(token.to_owned()),
-            |paging, pool| paging.passes(&***pool, NodePool::FIELDS),
+            |paging, pool| paging.matches_filter(&***pool, NodePool::FIELDS),
             |pool| NodePool::clone(pool),
         )?;
         Ok((state.table_index(Table::NodePools), page))
     })
     .await?;
-    meta.next_token = next;
-    response::read(&req, &meta, &page)
+    meta.next_token = next_token;
+    response::for_read(&req, &meta, &page)
 }
 
 /// `/v1/node/pool/NAME`: read, write, delete.
-pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     if req.is_put() {
         return write(app, req, Some(name)).await;
     }
     if req.method == Method::DELETE {
         let index = node_pools::delete(app.server()?, &app.caller(&req)?, vec![name.into()]).await?;
-        return Ok(done(index));
+        return Ok(index_response(index));
     }
-    req.must_get()?;
+    req.require_get()?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
         Ok(match state.node_pool(name) {
             Some(pool) => (pool.modify_index, Some(pool.clone())),
@@ -59,7 +60,7 @@ pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
         })
     })
     .await?;
-    response::read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("node pool not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("node pool not found").with_meta(&meta))?)
 }
 
 async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {
@@ -80,58 +81,58 @@ async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult 
     decide(
         Access::NodePool(PoolCapability::Write),
         &Subject { name: pool.name.as_str().into(), ..Subject::default() },
-        &req.access,
+        &req.authorization,
     )?;
-    Ok(done(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
+    Ok(index_response(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
 }
 
 /// Rejects a pool that does not exist.
-fn must_exist(app: &App, name: &str) -> Result<(), ApiError> {
-    let known = app.server()?.state().node_pool(name).is_some();
-    if known { Ok(()) } else { Err(ApiError::not_found("node pool not found")) }
+fn require_exists(app: &App, name: &str) -> Result<(), ApiError> {
+    let exists = app.server()?.state().node_pool(name).is_some();
+    if exists { Ok(()) } else { Err(ApiError::not_found("node pool not found")) }
 }
 
 /// `GET /v1/node/pool/NAME/nodes`.
 pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
-    req.must_get()?;
-    decide(Access::Node(Level::Read), &Subject::default(), &req.access)?;
-    must_exist(app, name)?;
+    req.require_get()?;
+    decide(Access::Node(Level::Read), &Subject::default(), &req.authorization)?;
+    require_exists(app, name)?;
     let paging = Paging::from_request(&req)?;
     let (resources, os) = (req.flag("resources")?, req.flag("os")?);
-    let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::Nodes)], |state| {
+    let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::Nodes)], |state| {
         let page = paging.page(
             state.nodes().filter(|node| name == "all" || node.node_pool == name),
             |node| node.id,
             |node| node.id.to_string(),
             |token| token.parse::<NodeId>().ok(),
-            |paging, node| paging.passes(&***node, nomadd_model::Node::FIELDS),
+            |paging, node| paging.matches_filter(&***node, nomadd_model::Node::FIELDS),
             |node| view::node_stub(node, resources, os),
         )?;
         Ok((state.table_index(Table::Nodes), page))
     })
     .await?;
-    meta.next_token = next;
-    response::read(&req, &meta, &page)
+    meta.next_token = next_token;
+    response::for_read(&req, &meta, &page)
 }
 
 /// `GET /v1/node/pool/NAME/jobs`.
 pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
-    req.must_get()?;
-    must_exist(app, name)?;
+    req.require_get()?;
+    require_exists(app, name)?;
     let paging = Paging::from_request(&req)?;
-    let scope = Scope::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.access);
-    let (mut meta, (page, next)) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
+    let scope = Scope::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.authorization);
+    let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page = paging.page(
             state.jobs().filter(|job| scope.includes(&job.namespace) && job.node_pool == name),
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
             |token| token.split_once('.').map(|(namespace, id)| (Text::from(namespace), Text::from(id))),
-            |paging, job| paging.passes(&***job, nomadd_model::Job::FIELDS),
+            |paging, job| paging.matches_filter(&***job, nomadd_model::Job::FIELDS),
             |job| view::job_stub(state, job, false),
         )?;
         Ok((state.table_index(Table::Jobs), page))
     })
     .await?;
-    meta.next_token = next;
-    response::read(&req, &meta, &page)
+    meta.next_token = next_token;
+    response::for_read(&req, &meta, &page)
 }

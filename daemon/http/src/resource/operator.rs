@@ -23,9 +23,9 @@ pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResul
         let cas: Option<u64> = req.number("cas")?;
         let config: SchedulerConfiguration = req.json().await?;
         let (index, updated) = operator::set_scheduler_configuration(server, &caller, config, cas).await?;
-        return response::written(&req, index, &json!({ "Updated": updated, "Index": index }));
+        return response::for_write(&req, index, &json!({ "Updated": updated, "Index": index }));
     }
-    req.must_get()?;
+    req.require_get()?;
     let state = server.state();
     let config = state.scheduler_configuration();
     let index = config.modify_index;
@@ -34,13 +34,13 @@ pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResul
         "SchedulerConfig": config, "Index": index, "KnownLeader": meta.known_leader,
         "LastContact": meta.last_contact_nanos(), "NextToken": "",
     });
-    response::read(&req, &meta, &body)
+    response::for_read(&req, &meta, &body)
 }
 
 /// Whether this agent simulates the next release, that is, it supports the next command set (the numbered set of Raft
 /// commands that a release can apply).
 pub fn simulates_next_release(app: &App) -> bool {
-    app.server().is_ok_and(|server| server.raft().commands() >= CommandSet::NEXT)
+    app.server().is_ok_and(|server| server.raft().command_set() >= CommandSet::NEXT)
 }
 
 /// `/v1/operator/rehearsal`: reads or writes the note stored by a command of the simulated next release. It exists only
@@ -50,17 +50,17 @@ pub async fn rehearsal(app: &App, mut req: ApiRequest) -> ApiResult {
     let server = app.server()?;
     if req.is_put() {
         let note: String = req.json().await?;
-        let index = operator::rehearse(server, &caller, note).await?;
-        return response::written(&req, index, &json!({ "Index": index }));
+        let index = operator::commit_rehearsal(server, &caller, note).await?;
+        return response::for_write(&req, index, &json!({ "Index": index }));
     }
-    req.must_get()?;
+    req.require_get()?;
     let state = server.state();
     response::json(&req, &json!({ "Note": state.rehearsal(), "CommandSet": state.command_set().number() }))
 }
 
 /// `GET /v1/operator/raft/configuration`.
 pub async fn raft_configuration(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let configuration = operator::raft_configuration(app.server()?, &app.caller(&req)?)?;
     response::json(&req, &configuration)
 }
@@ -68,7 +68,7 @@ pub async fn raft_configuration(app: &App, req: ApiRequest) -> ApiResult {
 /// `DELETE /v1/operator/raft/peer`.
 pub async fn remove_peer(app: &App, req: ApiRequest) -> ApiResult {
     if req.method != Method::DELETE {
-        return Err(ApiError::method());
+        return Err(ApiError::method_not_allowed());
     }
     let peer = peer_from_query(&req, "to remove")?;
     operator::remove_peer(app.server()?, &app.caller(&req)?, peer).await?;
@@ -88,7 +88,7 @@ fn peer_from_query<'a>(req: &'a ApiRequest, purpose: &str) -> Result<PeerRef<'a>
 
 /// `PUT /v1/operator/raft/transfer-leadership`.
 pub async fn transfer_leadership(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
     let peer = peer_from_query(&req, "to transfer leadership to")?;
     if operator::raft_configuration(server, &caller)?.servers.len() == 1 {
@@ -104,15 +104,17 @@ pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
     let server = app.server()?;
     if req.is_put() {
         let file = archive::receive(app, &mut req).await?;
-        let missing_keys = if req.flag("force")? { MissingKeys::Force } else { MissingKeys::Refuse };
+        let missing_keys = if req.flag("force")? { MissingKeys::Force } else { MissingKeys::Reject };
         let index = operator::restore_snapshot_with(server, &caller, file, missing_keys).await?;
-        let lost: Vec<String> = keyring::list(server)
+        let warnings: Vec<String> = keyring::list(server)
             .into_iter()
-            .filter_map(|report| report.lost.map(|reason| format!("root key {} is lost: {reason}", report.meta.key_id)))
+            .filter_map(|report| {
+                report.decrypt_error.map(|reason| format!("root key {} is lost: {reason}", report.meta.key_id))
+            })
             .collect();
-        return response::written(&req, index, &json!({ "Index": index, "Warnings": lost }));
+        return response::for_write(&req, index, &json!({ "Index": index, "Warnings": warnings }));
     }
-    req.must_get()?;
+    req.require_get()?;
     let (file, writer) = archive::writer(app).await?;
     operator::save_snapshot(server, &caller, writer.clone()).await?;
     let mut response = response::with_content_type("application/octet-stream", archive::stream(file)?);
@@ -124,12 +126,12 @@ pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/operator/keyring/keys`: key metadata, without key material.
 pub async fn keyring(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let server = app.server()?;
     app.check_region(req.text("region"))?;
     let keys: Vec<_> = keyring::list(server).into_iter().map(|report| report.meta).collect();
     let index = keys.iter().map(|key| key.modify_index).max().unwrap_or(1);
-    response::read(&req, &Meta::new(server, &req, index), &keys)
+    response::for_read(&req, &Meta::new(server, &req, index), &keys)
 }
 
 /// `/v1/operator/autopilot/configuration`; `cas=INDEX` sets it only when it has not changed.
@@ -138,14 +140,14 @@ pub async fn autopilot_configuration(app: &App, mut req: ApiRequest) -> ApiResul
     if req.is_put() {
         let cas: Option<u64> = req.number("cas")?;
         let body: serde_json::Value = req.json().await?;
-        let config = merge_autopilot_config(&body, server.autopilot().into())?;
+        let config = merge_autopilot_config(&body, server.autopilot_settings().into())?;
         let (index, updated) = operator::set_autopilot(server, &caller, config, cas).await?;
         // Nomad returns true for an unconditional write, and for a conditional one whether it was applied.
-        return response::written(&req, index, &updated);
+        return response::for_write(&req, index, &updated);
     }
-    req.must_get()?;
+    req.require_get()?;
     let state = server.state();
-    let config = state.autopilot_configuration().cloned().unwrap_or_else(|| server.autopilot().into());
+    let config = state.autopilot_configuration().cloned().unwrap_or_else(|| server.autopilot_settings().into());
     response::json(
         &req,
         &json!({
@@ -196,7 +198,7 @@ pub(super) fn cluster_health(servers: &[operator::ServerHealth]) -> (bool, usize
 
 /// `GET /v1/operator/autopilot/health`: the health of each server.
 pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let server = app.server()?;
     let rows = operator::health(server, &app.caller(&req)?)?;
     let (term, started) = (server.raft().stats().term, app.control.started_at());
@@ -213,8 +215,8 @@ pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
             })
         })
         .collect();
-    let ids = |wanted: fn(&operator::ServerHealth) -> bool| -> Vec<&str> {
-        rows.iter().filter(|row| wanted(row)).map(|row| row.id.as_str()).collect()
+    let ids = |predicate: fn(&operator::ServerHealth) -> bool| -> Vec<&str> {
+        rows.iter().filter(|row| predicate(row)).map(|row| row.id.as_str()).collect()
     };
     let (healthy, tolerance) = cluster_health(&rows);
     let is_healthy = status::has_leader(server) && healthy;

@@ -24,9 +24,9 @@ fn policies(state: &State) -> impl Iterator<Item = (&Job, &ScalingPolicy)> {
 
 /// `GET /v1/scaling/policies`; `job`, `type` and `prefix` (of the id) narrow the list.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let (scope, job, kind) = (req.scope(), req.text("job").to_owned(), req.text("type").to_owned());
-    let prefix = ids::prefix(req.text("prefix"), "scaling policy")?;
+    let prefix = ids::parse_prefix(req.text("prefix"), "scaling policy")?;
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page: Vec<_> = policies(state)
             .filter(|(owner, _)| scope.includes(&owner.namespace) && (job.is_empty() || job == *owner.id))
@@ -42,18 +42,18 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         Ok((state.table_index(Table::Jobs), page))
     })
     .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 /// `GET /v1/scaling/policy/ID`.
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     // A malformed ID is not an error: no policy has it.
     let id = id.parse::<ObjectId>().ok().filter(|_| !id.is_empty());
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let found = policies(state).find(|(_, policy)| Some(policy.id) == id);
         if let Some((job, _)) = found {
-            req.access.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
+            req.authorization.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
         }
         let found = found.map(|(job, policy)| ScalingPolicy {
             create_index: job.create_index,
@@ -65,5 +65,5 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index, found))
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("policy not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("policy not found").with_meta(&meta))?)
 }

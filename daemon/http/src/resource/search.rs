@@ -2,7 +2,7 @@
 
 use nomadd_acl::{Acl, Capability, Level, PoolCapability, VariableCapability};
 use nomadd_model::{FuzzySearchRequest, SearchRequest};
-use nomadd_server::search::{self, Object};
+use nomadd_server::search::{self, SearchObject};
 
 use crate::app::App;
 use crate::authorize::denied;
@@ -12,31 +12,33 @@ use crate::response::{self, ApiResult, Meta};
 
 /// `PUT /v1/search`.
 pub async fn prefix(app: &App, mut req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     app.check_region(req.text("region"))?;
     let request: SearchRequest = req.json().await?;
-    let (state, namespace, acl) = (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.access.acl);
+    let (state, namespace, acl) =
+        (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.authorization.acl);
     require_any_read_access(acl, &namespace)?;
     respond(
         app,
         &req,
         state.index(),
-        search::prefix_where(&state, &namespace, &request, &|found| is_visible(acl, found))?,
+        search::prefix_filtered(&state, &namespace, &request, &|found| is_visible(acl, found))?,
     )
 }
 
 /// `PUT /v1/search/fuzzy`.
 pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     app.check_region(req.text("region"))?;
     let request: FuzzySearchRequest = req.json().await?;
-    let (state, namespace, acl) = (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.access.acl);
+    let (state, namespace, acl) =
+        (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.authorization.acl);
     require_any_read_access(acl, &namespace)?;
     respond(
         app,
         &req,
         state.index(),
-        search::fuzzy_with(&app.server()?.config().search, &state, &namespace, &request, &|found| {
+        search::fuzzy_with_config(&app.server()?.config().search, &state, &namespace, &request, &|found| {
             is_visible(acl, found)
         })?,
     )
@@ -44,38 +46,37 @@ pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
 
 /// Rejects a caller who may not read any searchable object.
 fn require_any_read_access(acl: &Acl, namespace: &str) -> Result<(), ApiError> {
-    let anywhere = || Capability::ALL.iter().any(|capability| acl.allows_in_some_namespace(*capability));
+    let in_any_namespace = || Capability::ALL.iter().any(|capability| acl.allows_in_any_namespace(*capability));
     let in_namespace = if namespace == "*" {
-        anywhere() || acl.allows_some_variable("*")
+        in_any_namespace() || acl.allows_any_variable("*")
     } else {
-        acl.allows_seeing_namespace(namespace)
+        acl.is_namespace_visible(namespace)
     };
-    match in_namespace || acl.allows_node(Level::Read) || acl.allows_plugin(Level::List) || acl.allows_some_node_pool()
-    {
+    match in_namespace || acl.allows_node(Level::Read) || acl.allows_plugin(Level::List) || acl.allows_any_node_pool() {
         true => Ok(()),
         false => Err(denied(format_args!("the capability read-job in namespace {namespace:?}"))),
     }
 }
 
 /// Each kind of object needs the same permission as its list.
-fn is_visible(acl: &Acl, Object { context, namespace, id }: &Object<'_>) -> bool {
-    let has = |capabilities: &[Capability]| {
+fn is_visible(acl: &Acl, SearchObject { context, namespace, id }: &SearchObject<'_>) -> bool {
+    let has_any = |capabilities: &[Capability]| {
         capabilities.iter().any(|capability| acl.allows_namespace(namespace, *capability))
     };
     match *context {
         "nodes" => acl.allows_node(Level::Read),
         "node_pools" => acl.allows_node_pool(id, PoolCapability::Read),
-        "namespaces" => acl.allows_seeing_namespace(id),
+        "namespaces" => acl.is_namespace_visible(id),
         "plugins" => acl.allows_plugin(Level::List),
         "vars" => acl.allows_variable(namespace, id, VariableCapability::List),
-        "volumes" => has(&[Capability::CsiListVolume, Capability::CsiReadVolume, Capability::ListJobs]),
-        "host_volumes" => has(&[Capability::HostVolumeRead]),
-        "scaling_policy" => has(&[Capability::ListScalingPolicies, Capability::ReadJob]),
-        _ => has(&[Capability::ReadJob]),
+        "volumes" => has_any(&[Capability::CsiListVolume, Capability::CsiReadVolume, Capability::ListJobs]),
+        "host_volumes" => has_any(&[Capability::HostVolumeRead]),
+        "scaling_policy" => has_any(&[Capability::ListScalingPolicies, Capability::ReadJob]),
+        _ => has_any(&[Capability::ReadJob]),
     }
 }
 
 fn respond(app: &App, req: &ApiRequest, index: u64, found: impl serde::Serialize) -> ApiResult {
     let meta = Meta::new(app.server()?, req, index);
-    response::read_with_meta(req, &meta, &found)
+    response::for_read_with_meta(req, &meta, &found)
 }

@@ -15,13 +15,13 @@ use crate::app::App;
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::done;
+use crate::resource::namespaces::index_response;
 use crate::response::{self, ApiResult};
 use crate::{blocking, ids};
 
 /// The providers that a request selects, and the form of the response.
 #[derive(Clone, Copy)]
-enum Selection {
+enum ProviderSelection {
     /// Provider nomad in Nomad's form.
     Compatible,
     /// These providers, with health.
@@ -35,7 +35,7 @@ enum Entry {
     Detailed(ServiceDetail),
 }
 
-impl Selection {
+impl ProviderSelection {
     fn from_request(req: &ApiRequest) -> Result<Self, ApiError> {
         match req.text("provider") {
             "" => Ok(Self::Compatible),
@@ -69,20 +69,20 @@ impl Selection {
     }
 
     fn entry(self, state: &State, instance: &ServiceInstance) -> Entry {
-        let is_gone = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
+        let is_unreachable = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
         match self {
-            Self::Compatible => Entry::Compatible(instance.registration()),
-            Self::Detailed(_) => {
-                Entry::Detailed(instance.detail(state.node(instance.node_id).is_some_and(|node| !is_gone(node.status))))
-            }
+            Self::Compatible => Entry::Compatible(instance.to_registration()),
+            Self::Detailed(_) => Entry::Detailed(
+                instance.to_detail(state.node(instance.node_id).is_some_and(|node| !is_unreachable(node.status))),
+            ),
         }
     }
 }
 
 /// `GET /v1/services`: the names of the services with their tags, by namespace.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
-    let (selection, scope) = (Selection::from_request(&req)?, req.scope());
+    req.require_get()?;
+    let (selection, scope) = (ProviderSelection::from_request(&req)?, req.scope());
     blocking::list(app, &req, "services", &[Table::Services], |state| {
         let mut namespaces: BTreeMap<Text, BTreeMap<Text, BTreeSet<Text>>> = BTreeMap::new();
         for instance in state.services() {
@@ -110,35 +110,35 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/service/NAME`: the instances, whatever their health.
 pub async fn read(app: &App, req: ApiRequest, name: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     if name.is_empty() {
         return Err(ApiError::bad_request("missing service name"));
     }
     let (selection, paging, choice) =
-        (Selection::from_request(&req)?, Paging::from_request(&req)?, parse_choose(req.text("choose"))?);
+        (ProviderSelection::from_request(&req)?, Paging::from_request(&req)?, parse_choose(req.text("choose"))?);
     let namespace = req.namespace();
-    let (mut meta, state) = blocking::changed(app, &req, selection.tables()).await?;
+    let (mut meta, state) = blocking::wait_for_change(app, &req, selection.tables()).await?;
     let (mut instances, scope) = (instances_by_name(&state, selection, &namespace, name), req.scope());
     instances.retain(|instance| scope.includes(&instance.namespace));
-    let (mut page, next) = paging.page(
+    let (mut page, next_token) = paging.page(
         instances.iter(),
         |instance| (instance.namespace.clone(), instance.id.clone()),
         |instance| format!("{}.{}", instance.namespace, instance.id),
-        super::namespaced_token,
-        |paging, instance| paging.passes(&selection.entry(&state, instance), selection.fields()),
+        super::parse_namespaced_token,
+        |paging, instance| paging.matches_filter(&selection.entry(&state, instance), selection.fields()),
         |instance| *instance,
     )?;
     if let Some((count, key)) = choice {
-        page.sort_by_cached_key(|instance| Sha256::digest(instance.choose_input(key)));
+        page.sort_by_cached_key(|instance| Sha256::digest(instance.choose_hash_input(key)));
         page.truncate(count);
     }
-    meta.next_token = next;
+    meta.next_token = next_token;
     let entries: Vec<_> = page.into_iter().map(|instance| selection.entry(&state, instance)).collect();
-    response::read(&req, &meta, &entries)
+    response::for_read(&req, &meta, &entries)
 }
 
 /// The instances of a service in one namespace or in all, by namespace and ID.
-fn instances_by_name(state: &State, selection: Selection, namespace: &str, name: &str) -> Vec<ServiceInstance> {
+fn instances_by_name(state: &State, selection: ProviderSelection, namespace: &str, name: &str) -> Vec<ServiceInstance> {
     let mut keys = vec![ServiceKey::consul(name)];
     match namespace {
         "*" => keys.extend(state.namespaces().map(|namespace| ServiceKey::nomad(&namespace.name, name))),
@@ -165,19 +165,21 @@ fn parse_choose(text: &str) -> Result<Option<(usize, &str)>, ApiError> {
 /// `DELETE /v1/service/NAME/ID`.
 pub async fn delete(app: &App, req: ApiRequest, name: &str, id: &str) -> ApiResult {
     if req.method != Method::DELETE {
-        return Err(ApiError::method());
+        return Err(ApiError::method_not_allowed());
     }
     if id.is_empty() {
         return Err(ApiError::bad_request("missing service id"));
     }
-    Ok(done(nomadd_server::services::delete(app.server()?, &app.caller(&req)?, &req.namespace(), name, id).await?))
+    Ok(index_response(
+        nomadd_server::services::delete(app.server()?, &app.caller(&req)?, &req.namespace(), name, id).await?,
+    ))
 }
 
 /// `GET /v1/allocation/ID/services`.
 pub async fn list_for_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let id: AllocationId = ids::parse(id, "alloc")?;
     list_for_owner(app, &req, "allocation not found", |state| {
-        state.allocation(id).map(|_| state.services_of_allocation(id).collect())
+        state.allocation(id).map(|_| state.services_by_allocation(id).collect())
     })
     .await
 }
@@ -187,7 +189,7 @@ pub async fn list_for_job(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
     list_for_owner(app, &req, "job not found", |state| {
         let allocations = state.allocations_by_job(&namespace, id);
-        let instances = allocations.flat_map(|allocation| state.services_of_allocation(allocation.id));
+        let instances = allocations.flat_map(|allocation| state.services_by_allocation(allocation.id));
         state.job(&namespace, id).map(|_| instances.collect())
     })
     .await
@@ -199,8 +201,8 @@ async fn list_for_owner(
     not_found_message: &str,
     find: impl Fn(&State) -> Option<Vec<ServiceInstance>>,
 ) -> ApiResult {
-    req.must_get()?;
-    let selection = Selection::from_request(req)?;
+    req.require_get()?;
+    let selection = ProviderSelection::from_request(req)?;
     let keys: Vec<_> = selection.tables().iter().copied().map(WatchKey::Table).collect();
     let (meta, found) = blocking::query(app, req, &keys, |state| {
         let entries = find(state).map(|instances| {
@@ -210,7 +212,7 @@ async fn list_for_owner(
         Ok((blocking::max_index(state, selection.tables()), entries))
     })
     .await?;
-    response::read(req, &meta, &found.ok_or_else(|| ApiError::not_found(not_found_message).with_meta(&meta))?)
+    response::for_read(req, &meta, &found.ok_or_else(|| ApiError::not_found(not_found_message).with_meta(&meta))?)
 }
 
 #[cfg(test)]

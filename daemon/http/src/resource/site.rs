@@ -8,7 +8,7 @@ use nomadd_ui::Asset;
 
 use crate::app::App;
 use crate::error::ApiError;
-use crate::listen::wants_gzip;
+use crate::listen::accepts_gzip;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
@@ -24,7 +24,7 @@ pub async fn root(_: &App, req: ApiRequest) -> ApiResult {
 
 /// `/ui/PATH`: a file of the bundle. Every other path is a view of the single-page application.
 pub async fn ui(app: &App, req: ApiRequest, path: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     if !app.info.ui_enabled {
         return Err(ApiError::not_found(
             "the web UI is disabled by ui { enabled = false } in this agent's configuration",
@@ -32,15 +32,15 @@ pub async fn ui(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     }
     let asset = match nomadd_ui::asset(path) {
         Some(asset) => asset,
-        None if path.starts_with("assets/") => return Err(ApiError::no_path()),
+        None if path.starts_with("assets/") => return Err(ApiError::unknown_path()),
         None => nomadd_ui::index(),
     };
-    let mut response = body(&req, asset)?;
+    let mut response = asset_response(&req, asset)?;
     let policy = app.info.ui_content_security_policy.as_deref().unwrap_or(nomadd_ui::CONTENT_SECURITY_POLICY);
-    let caching = if asset.immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
+    let cache_control = if asset.immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, policy),
-        (header::CACHE_CONTROL, caching),
+        (header::CACHE_CONTROL, cache_control),
         (header::ETAG, asset.etag),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
@@ -50,18 +50,18 @@ pub async fn ui(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     Ok(response)
 }
 
-fn body(req: &ApiRequest, asset: &'static Asset) -> ApiResult {
+fn asset_response(req: &ApiRequest, asset: &'static Asset) -> ApiResult {
     if req.headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag == asset.etag) {
         return Ok(response::status(StatusCode::NOT_MODIFIED));
     }
-    if wants_gzip(&req.headers) {
+    if accepts_gzip(&req.headers) {
         let mut response = response::with_content_type(asset.content_type, asset.gzip);
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         return Ok(response);
     }
-    let mut plain = Vec::new();
-    flate2::read::GzDecoder::new(asset.gzip).read_to_end(&mut plain).map_err(ApiError::internal)?;
-    Ok(response::with_content_type(asset.content_type, plain))
+    let mut decompressed = Vec::new();
+    flate2::read::GzDecoder::new(asset.gzip).read_to_end(&mut decompressed).map_err(ApiError::internal)?;
+    Ok(response::with_content_type(asset.content_type, decompressed))
 }
 
 /// `/.well-known/jwks.json`: the public keys.

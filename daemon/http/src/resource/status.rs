@@ -10,11 +10,11 @@ use crate::response::{self, ApiResult};
 
 /// `GET /v1/status/leader`.
 pub async fn leader(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
     match status::leader(app.server()?).as_str() {
         "" => Err(ApiError::internal(
-            app.server()?.no_leader_cause().map_or(ForwardError::NoLeader, ForwardError::NoLeaderBecause),
+            app.server()?.no_leader_cause().map_or(ForwardError::NoLeader, ForwardError::NoLeaderWithReason),
         )),
         leader => response::json(&req, leader),
     }
@@ -22,13 +22,13 @@ pub async fn leader(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/status/peers`.
 pub async fn peers(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     app.check_region(req.text("region"))?;
     response::json(&req, &status::peers(app.server()?))
 }
 
 /// `GET /v1/regions`.
 pub async fn regions(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     response::json(&req, &status::regions(app.server()?))
 }

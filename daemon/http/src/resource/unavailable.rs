@@ -31,10 +31,14 @@ pub async fn not_implemented(_: &App, req: ApiRequest) -> ApiResult {
 
 /// An unknown path that must not be forwarded to the servers.
 pub async fn unknown(_: &App, _: ApiRequest) -> ApiResult {
-    Err(ApiError::no_path())
+    Err(ApiError::unknown_path())
 }
 
 /// The rehearsal route, for upgrade tests. It exists only in an agent that simulates the next release.
 pub async fn rehearsal_or_not_found(app: &App, req: ApiRequest) -> ApiResult {
-    if operator::simulates_next_release(app) { operator::rehearsal(app, req).await } else { Err(ApiError::no_path()) }
+    if operator::simulates_next_release(app) {
+        operator::rehearsal(app, req).await
+    } else {
+        Err(ApiError::unknown_path())
+    }
 }

@@ -3,7 +3,7 @@
 use axum::http::{Method, StatusCode};
 use nomadd_acl::VariableCapability::{self, Destroy, List, Read, Write};
 use nomadd_model::{Variable, VariableLock, VariableMetadata};
-use nomadd_server::variables::{self, Written};
+use nomadd_server::variables::{self, WriteOutcome};
 use nomadd_state::{JobKey, Table, WatchKey};
 
 use crate::app::App;
@@ -18,14 +18,14 @@ const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"
 
 /// `GET /v1/vars`: metadata only.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let (paging, namespace, prefix) = (Paging::from_request(&req)?, req.namespace(), req.text("prefix"));
     blocking::list(app, &req, "vars", &[Table::Variables], |state| {
         let mut found: Vec<&VariableMetadata> = match namespace.as_str() {
             "*" => state.variables().map(|stored| &stored.meta).filter(|meta| meta.path.starts_with(prefix)).collect(),
             namespace => state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta).collect(),
         };
-        found.retain(|meta| req.access.acl.allows_variable(&meta.namespace, &meta.path, List));
+        found.retain(|meta| req.authorization.acl.allows_variable(&meta.namespace, &meta.path, List));
         let found: Vec<_> = found
             .into_iter()
             .map(|meta| VariableMetadata { lock: visible_lock(&req, meta.lock.clone()), ..meta.clone() })
@@ -34,8 +34,8 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
             found.iter(),
             |meta| (meta.namespace.clone(), meta.path.clone()),
             |meta| format!("{}.{}", meta.namespace, meta.path),
-            super::namespaced_token,
-            |paging, meta| paging.passes(*meta, VariableMetadata::FIELDS),
+            super::parse_namespaced_token,
+            |paging, meta| paging.matches_filter(*meta, VariableMetadata::FIELDS),
             |meta| *meta,
         )?;
         blocking::serialize_page(&req, page)
@@ -44,7 +44,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// `/v1/var/PATH`: read, write, delete.
-pub async fn one(app: &App, req: ApiRequest, path: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     if path.is_empty() {
         return Err(ApiError::bad_request("missing variable path"));
     }
@@ -53,18 +53,18 @@ pub async fn one(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     }
     let (server, caller, namespace) = (app.server()?, app.caller(&req)?, req.namespace());
     if req.method == Method::DELETE {
-        require(&req, &namespace, path, Destroy)?;
+        require_capability(&req, &namespace, path, Destroy)?;
         return match variables::delete(server, &caller, &namespace, path, req.number("cas")?).await? {
-            Written::Done { index, .. } => {
+            WriteOutcome::Applied { index, .. } => {
                 let mut response = response::status(StatusCode::NO_CONTENT);
-                response::put_index(&mut response, index);
+                response::set_index_header(&mut response, index);
                 Ok(response)
             }
-            Written::Conflict { index, current } => conflict(&req, index, &current),
+            WriteOutcome::Conflict { index, current } => conflict_response(&req, index, &current),
         };
     }
-    req.must_get()?;
-    require(&req, &namespace, path, Read)?;
+    req.require_get()?;
+    require_capability(&req, &namespace, path, Read)?;
     let key = WatchKey::Variable(JobKey { namespace: namespace.clone(), id: path.into() });
     let (meta, found) = blocking::query(app, &req, &[key], |state| {
         let found = variables::read(server, &caller, state, &namespace, path)?;
@@ -72,11 +72,16 @@ pub async fn one(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     })
     .await?;
     let found = found.ok_or_else(|| ApiError::not_found("variable not found").with_meta(&meta))?;
-    response::read(&req, &meta, &Variable { lock: visible_lock(&req, found.lock), ..found })
+    response::for_read(&req, &meta, &Variable { lock: visible_lock(&req, found.lock), ..found })
 }
 
-fn require(req: &ApiRequest, namespace: &str, path: &str, capability: VariableCapability) -> Result<(), ApiError> {
-    match req.access.acl.allows_variable(namespace, path, capability) {
+fn require_capability(
+    req: &ApiRequest,
+    namespace: &str,
+    path: &str,
+    capability: VariableCapability,
+) -> Result<(), ApiError> {
+    match req.authorization.acl.allows_variable(namespace, path, capability) {
         true => Ok(()),
         false => {
             Err(denied(format_args!("the capability {capability} on variable {path:?} in namespace {namespace:?}")))
@@ -86,7 +91,7 @@ fn require(req: &ApiRequest, namespace: &str, path: &str, capability: VariableCa
 
 /// A lock's ID is enough to release it, so only its holder and management tokens see it.
 fn visible_lock(req: &ApiRequest, lock: Option<VariableLock>) -> Option<VariableLock> {
-    lock.filter(|_| req.access.acl.is_management())
+    lock.filter(|_| req.authorization.acl.is_management())
 }
 
 async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
@@ -101,8 +106,8 @@ async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
     let mut variable = decode(&req.bytes().await?)?;
     variable.namespace = req.namespace_for(Some(&variable.namespace));
     variable.path = path.into();
-    require(&req, &variable.namespace, path, Write)?;
-    let may_read = req.access.acl.allows_variable(&variable.namespace, path, Read);
+    require_capability(&req, &variable.namespace, path, Write)?;
+    let may_read = req.authorization.acl.allows_variable(&variable.namespace, path, Read);
     let written = match operation {
         Some("lock-acquire") => variables::acquire_lock(server, &caller, variable).await?,
         Some("lock-renew") => variables::renew_lock(server, &caller, variable).await?,
@@ -113,11 +118,13 @@ async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
         None => variables::put(server, &caller, variable, check_index).await?,
     };
     match written {
-        Written::Done { index, variable } if variable.items.is_empty() || (operation.is_some() && !may_read) => {
-            response::written(&req, index, &variable.metadata())
+        WriteOutcome::Applied { index, variable }
+            if variable.items.is_empty() || (operation.is_some() && !may_read) =>
+        {
+            response::for_write(&req, index, &variable.metadata())
         }
-        Written::Done { index, variable } => response::written(&req, index, &variable),
-        Written::Conflict { index, current } => conflict(&req, index, &current),
+        WriteOutcome::Applied { index, variable } => response::for_write(&req, index, &variable),
+        WriteOutcome::Conflict { index, current } => conflict_response(&req, index, &current),
     }
 }
 
@@ -132,12 +139,12 @@ fn decode(body: &[u8]) -> Result<Variable, ApiError> {
     })
 }
 
-fn conflict(req: &ApiRequest, index: u64, current: &Variable) -> ApiResult {
-    let may_read = req.access.acl.allows_variable(&current.namespace, &current.path, Read);
+fn conflict_response(req: &ApiRequest, index: u64, current: &Variable) -> ApiResult {
+    let may_read = req.authorization.acl.allows_variable(&current.namespace, &current.path, Read);
     let current = &Variable { lock: visible_lock(req, current.lock.clone()), ..current.clone() };
     let mut response = match current.items.is_empty() || !may_read {
-        true => response::written(req, index, &current.metadata())?,
-        false => response::written(req, index, current)?,
+        true => response::for_write(req, index, &current.metadata())?,
+        false => response::for_write(req, index, current)?,
     };
     *response.status_mut() = StatusCode::CONFLICT;
     Ok(response)
@@ -149,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_decoding_error_quotes_no_value() {
-        let failure = format!("{:?}", decode(br#"{"Items": {"pin": 918273}}"#).unwrap_err());
-        assert!(failure.contains("line 1") && !failure.contains("918273"), "{failure}");
+        let error = format!("{:?}", decode(br#"{"Items": {"pin": 918273}}"#).unwrap_err());
+        assert!(error.contains("line 1") && !error.contains("918273"), "{error}");
     }
 }

@@ -20,7 +20,7 @@ pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return csi::register(app, req).await;
     }
-    req.must_get()?;
+    req.require_get()?;
     match req.parameter("type") {
         None => response::json(&req, &Vec::<()>::new()),
         Some("csi") => {
@@ -34,21 +34,21 @@ pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
 /// Enforces the access rule for one type of volume.
 fn authorize_list(mut req: ApiRequest, capabilities: AnyOf) -> Result<ApiRequest, ApiError> {
     req.rule = Access::List(capabilities);
-    decide(req.rule, &Subject { namespace: req.namespace(), ..Subject::default() }, &req.access)?;
+    decide(req.rule, &Subject { namespace: req.namespace(), ..Subject::default() }, &req.authorization)?;
     Ok(req)
 }
 
 /// Requests that reach a CSI plugin also need the `plugin` rule.
 fn require_plugin(req: &ApiRequest) -> Result<(), ApiError> {
-    decide(Access::Plugin(Level::Read), &Subject::default(), &req.access)
+    decide(Access::Plugin(Level::Read), &Subject::default(), &req.authorization)
 }
 
 fn force(req: &ApiRequest) -> Result<Force, ApiError> {
-    Ok(if req.flag("force")? { Force::Yes } else { Force::No })
+    Ok(if req.flag("force")? { Force::SkipNode } else { Force::RequireNode })
 }
 
 /// Whether a value matches a query parameter; an absent parameter matches everything.
-fn passes(req: &ApiRequest, parameter: &str, value: &str) -> bool {
+fn matches_parameter(req: &ApiRequest, parameter: &str, value: &str) -> bool {
     matches!(req.text(parameter), "") || req.text(parameter) == value
 }
 
@@ -57,6 +57,6 @@ fn is_listed(req: &ApiRequest, namespace: &str, id: &str) -> bool {
     req.scope().includes(namespace) && id.starts_with(req.text("prefix"))
 }
 
-fn must_delete(req: &ApiRequest) -> Result<(), ApiError> {
-    if req.method == axum::http::Method::DELETE { Ok(()) } else { Err(ApiError::method()) }
+fn require_delete(req: &ApiRequest) -> Result<(), ApiError> {
+    if req.method == axum::http::Method::DELETE { Ok(()) } else { Err(ApiError::method_not_allowed()) }
 }

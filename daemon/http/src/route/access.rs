@@ -23,7 +23,7 @@ pub enum Access {
     /// A capability in some namespace. The handler checks the one that it reads from the body, with `Authorization::require`.
     InBody(AnyOf),
     /// A capability in the namespace of the object that the path names.
-    Of(Object, AnyOf),
+    OnObject(Object, AnyOf),
     /// `read-fs` for the allocation, or the identity of an allocation of the same job, which takes over its data.
     AllocationData,
     /// `alloc-exec` for the allocation. The handler checks it, since a browser sends its token after the upgrade.
@@ -45,7 +45,7 @@ pub enum Access {
     /// This level of the `operator` rule.
     Operator(Level),
     /// This capability of the `operator` rule.
-    OperatorMay(OperatorCapability),
+    OperatorAllows(OperatorCapability),
     /// This level of the `plugin` rule.
     Plugin(Level),
 }

@@ -48,23 +48,23 @@ impl Pattern {
     }
 }
 
-fn match_from<'a>(parts: &[&str], segments: &Segments<'a>, at: usize, captures: &mut [&'a str]) -> Option<()> {
-    let Some((&part, rest)) = parts.split_first() else { return (at == segments.ranges.len()).then_some(()) };
+fn match_from<'a>(parts: &[&str], segments: &Segments<'a>, start: usize, captures: &mut [&'a str]) -> Option<()> {
+    let Some((&part, rest)) = parts.split_first() else { return (start == segments.ranges.len()).then_some(()) };
     if !matches!(part, "{}" | "*") {
-        return if segments.get(at)? == part { match_from(rest, segments, at + 1, captures) } else { None };
+        return if segments.get(start)? == part { match_from(rest, segments, start + 1, captures) } else { None };
     }
-    let (capture, later) = captures.split_first_mut()?;
-    let longest = segments.ranges.len().checked_sub(rest.len())?;
+    let (capture, remaining_captures) = captures.split_first_mut()?;
+    let max_end = segments.ranges.len().checked_sub(rest.len())?;
     // Only a `*` that is followed by another has a choice of lengths, so matching stays linear in the path.
     let ends = match part {
-        "{}" => at + 1..=at + 1,
-        _ if rest.contains(&"*") => at + 1..=longest,
-        _ => longest..=longest,
+        "{}" => start + 1..=start + 1,
+        _ if rest.contains(&"*") => start + 1..=max_end,
+        _ => max_end..=max_end,
     };
     ends.rev().find_map(|end| {
-        *capture = segments.span(at..end)?;
+        *capture = segments.span(start..end)?;
         // An empty job ID followed by `/summary` is the job `/summary`, not the summary of no job.
         let is_empty_id = part == "*" && capture.is_empty() && !rest.is_empty();
-        if is_empty_id { None } else { match_from(rest, segments, end, later) }
+        if is_empty_id { None } else { match_from(rest, segments, end, remaining_captures) }
     })
 }

@@ -7,7 +7,7 @@ use nomadd_acl::PoolCapability as Pool;
 
 use super::Access::*;
 use super::Object::{Allocation, Deployment, Evaluation};
-use super::{Access, AnyOf, Route, Served};
+use super::{Access, AnyOf, Route, ServedBy};
 use crate::resource::acl::{auth, policies, roles, tokens};
 use crate::resource::volumes::{csi, host as host_volumes, plugins};
 use crate::resource::{
@@ -24,7 +24,7 @@ macro_rules! routes {
         $(|$($capture:ident),+|)? $module:ident::$handler:ident($($argument:expr),*);)*) => {
         &[$(Route {
             pattern: $pattern,
-            served: Served::$served,
+            served_by: ServedBy::$served,
             read: nth_or_last(&[$($rule),+], 0),
             write: nth_or_last(&[$($rule),+], 1),
             delete: nth_or_last(&[$($rule),+], 2),
@@ -42,31 +42,31 @@ const LIST_VOLUMES: AnyOf = &[CsiListVolume, CsiReadVolume, CsiMountVolume, List
 
 /// Every route of the API.
 pub static ROUTES: &[Route] = routes! {
-    "/": Locally, Public => site::root();
-    "/ui": Locally, Public => site::root();
-    "/ui/*": Locally, Public => |path| site::ui(path);
+    "/": Local, Public => site::root();
+    "/ui": Local, Public => site::root();
+    "/ui/*": Local, Public => |path| site::ui(path);
     "/.well-known/jwks.json": AnyServer, Public => site::jwks();
     "/.well-known/openid-configuration": AnyServer, Public => site::openid_configuration();
 
     "/v1/acl/bootstrap": State, Public => tokens::bootstrap();
     "/v1/acl/policies": State, PerItem => policies::list();
     "/v1/acl/policy/self": State, PerItem => policies::read_self();
-    "/v1/acl/policy/{}": State, PerItem, Management => |name| policies::one(name);
+    "/v1/acl/policy/{}": State, PerItem, Management => |name| policies::handle(name);
     "/v1/acl/roles": State, PerItem => roles::list();
-    "/v1/acl/role": State, Management => roles::one(None);
+    "/v1/acl/role": State, Management => roles::handle(None);
     "/v1/acl/role/name/{}": State, PerItem => |name| roles::by_name(name);
-    "/v1/acl/role/{}": State, PerItem, Management => |id| roles::one(Some(id));
+    "/v1/acl/role/{}": State, PerItem, Management => |id| roles::handle(Some(id));
     "/v1/acl/tokens": State, Management => tokens::list();
-    "/v1/acl/token": State, Management => tokens::one(None);
+    "/v1/acl/token": State, Management => tokens::handle(None);
     "/v1/acl/token/self": State, PerItem, Management => tokens::read_self();
     "/v1/acl/token/self/capabilities": State, PerItem => tokens::capabilities();
-    "/v1/acl/token/onetime": State, PerItem => tokens::one_time();
-    "/v1/acl/token/onetime/exchange": State, Public => tokens::exchange();
-    "/v1/acl/token/{}": State, PerItem, Management => |id| tokens::one(Some(id));
-    "/v1/acl/auth-methods": State, Public => auth::methods();
+    "/v1/acl/token/onetime": State, PerItem => tokens::create_one_time();
+    "/v1/acl/token/onetime/exchange": State, Public => tokens::exchange_one_time();
+    "/v1/acl/token/{}": State, PerItem, Management => |id| tokens::handle(Some(id));
+    "/v1/acl/auth-methods": State, Public => auth::list_methods();
     "/v1/acl/auth-method": State, Management => auth::method(None);
     "/v1/acl/auth-method/{}": State, Management => |name| auth::method(Some(name));
-    "/v1/acl/binding-rules": State, Management => auth::rules();
+    "/v1/acl/binding-rules": State, Management => auth::list_rules();
     "/v1/acl/binding-rule": State, Management => auth::rule(None);
     "/v1/acl/binding-rule/{}": State, Management => |id| auth::rule(Some(id));
     "/v1/acl/login": State, Public => auth::login();
@@ -74,7 +74,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/acl/oidc/complete-auth": State, Public => auth::oidc_complete();
 
     "/v1/jobs": State, List(&[ListJobs]), InBody(&[RegisterJob]) => jobs::collection();
-    "/v1/jobs/parse": Locally, Namespace(&[ParseJob]) => jobs::parse();
+    "/v1/jobs/parse": Local, Namespace(&[ParseJob]) => jobs::parse();
     "/v1/jobs/statuses": Query, List(&[ReadJob]) => jobs::statuses();
     "/v1/validate/job": Query, InBody(&[ReadJob]) => jobs::validate();
     "/v1/job/*/versions/*/tag": State, Namespace(&[TagJobVersion]) => |id, tag| jobs::tag_version(id, tag);
@@ -82,7 +82,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/job/*/plan": State, InBody(&[PlanJob]) => |id| jobs::plan(id);
     "/v1/job/*/evaluate": State, Namespace(&[EvaluateJob]) => |id| jobs::evaluate(id);
     "/v1/job/*/revert": State, InBody(&[RevertJob]) => |id| jobs::revert(id);
-    "/v1/job/*/stable": State, InBody(&[StableJob]) => |id| jobs::stable(id);
+    "/v1/job/*/stable": State, InBody(&[StableJob]) => |id| jobs::set_stable(id);
     "/v1/job/*/allocations": State, Namespace(&[ReadJob]) => |id| jobs::allocations(id);
     "/v1/job/*/evaluations": State, Namespace(&[ReadJob]) => |id| jobs::evaluations(id);
     "/v1/job/*/summary": State, Namespace(&[ReadJob]) => |id| jobs::summary(id);
@@ -98,13 +98,13 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/job/*/dispatch/payload": State, Namespace(&[DispatchJob]) => |id| jobs::dispatch_payload(id);
     "/v1/job/*/dispatch": State, Namespace(&[DispatchJob]) => |id| jobs::dispatch(id);
     "/v1/job/*": State, Namespace(&[ReadJob]), InBody(&[RegisterJob]), Namespace(&[DeregisterJob]) =>
-        |id| jobs::one(id);
-    "/v1/why/job/*": State, Namespace(&[ReadJob]) => |id| jobs::why(id);
+        |id| jobs::handle(id);
+    "/v1/why/job/*": State, Namespace(&[ReadJob]) => |id| jobs::explain(id);
 
     "/v1/nodes": State, Node(Read) => nodes::list();
     "/v1/node/pools": State, PerItem => node_pools::list();
     "/v1/node/pool/{}": State, NodePool(Pool::Read), NodePool(Pool::Write), NodePool(Pool::Delete) =>
-        |name| node_pools::one(name);
+        |name| node_pools::handle(name);
     "/v1/node/pool/{}/nodes": State, NodePool(Pool::Read) => |name| node_pools::nodes(name);
     "/v1/node/pool/{}/jobs": State, NodePool(Pool::Read) => |name| node_pools::jobs(name);
     "/v1/node/{}": State, NodeOrSelf(Read) => |id| nodes::read(id);
@@ -115,55 +115,55 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/node/{}/purge": State, Node(Write) => |id| nodes::purge(id);
 
     "/v1/allocations": State, List(&[ReadJob]) => allocations::list();
-    "/v1/allocation/{}": State, Of(Allocation, &[ReadJob]) => |id| allocations::read(id);
-    "/v1/allocation/{}/stop": State, Of(Allocation, &[AllocLifecycle]) => |id| allocations::stop(id);
-    "/v1/allocation/{}/services": State, Of(Allocation, &[ReadJob]) => |id| services::list_for_allocation(id);
-    "/v1/allocation/{}/checks": Node, Of(Allocation, &[ReadJob]) => |id| allocations::checks(id);
+    "/v1/allocation/{}": State, OnObject(Allocation, &[ReadJob]) => |id| allocations::read(id);
+    "/v1/allocation/{}/stop": State, OnObject(Allocation, &[AllocLifecycle]) => |id| allocations::stop(id);
+    "/v1/allocation/{}/services": State, OnObject(Allocation, &[ReadJob]) => |id| services::list_for_allocation(id);
+    "/v1/allocation/{}/checks": Node, OnObject(Allocation, &[ReadJob]) => |id| allocations::checks(id);
 
     "/v1/client/stats": Node, Node(Read) => client::host_stats();
     "/v1/client/journal": Node, Namespace(&[ReadLogs, ReadFs]) => journal::lines();
     "/v1/client/gc": Node, Node(Write) => client::collect_garbage();
     "/v1/client/metadata": Node, Node(Read), Node(Write) => client::metadata();
-    "/v1/client/allocation/{}/stats": Node, Of(Allocation, &[ReadJob]) => |id| client::allocation_stats(id);
-    "/v1/client/allocation/{}/checks": Node, Of(Allocation, &[ReadJob]) => |id| client::allocation_checks(id);
-    "/v1/client/allocation/{}/restart": Node, Of(Allocation, &[AllocLifecycle]) => |id| client::restart(id);
-    "/v1/client/allocation/{}/signal": Node, Of(Allocation, &[AllocLifecycle]) => |id| client::signal(id);
-    "/v1/client/allocation/{}/gc": Node, Of(Allocation, &[GcAllocation]) => |id| client::collect_allocation(id);
+    "/v1/client/allocation/{}/stats": Node, OnObject(Allocation, &[ReadJob]) => |id| client::allocation_stats(id);
+    "/v1/client/allocation/{}/checks": Node, OnObject(Allocation, &[ReadJob]) => |id| client::allocation_checks(id);
+    "/v1/client/allocation/{}/restart": Node, OnObject(Allocation, &[AllocLifecycle]) => |id| client::restart(id);
+    "/v1/client/allocation/{}/signal": Node, OnObject(Allocation, &[AllocLifecycle]) => |id| client::signal(id);
+    "/v1/client/allocation/{}/gc": Node, OnObject(Allocation, &[GcAllocation]) => |id| client::collect_allocation(id);
     "/v1/client/allocation/{}/exec": Node, Exec => |id| exec::exec(id);
     "/v1/client/allocation/{}/snapshot": Node, AllocationData => |id| files::snapshot(id);
     "/v1/client/allocation/{}/pause": Node, Management => unavailable::pause();
-    "/v1/client/fs/ls/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::list(id);
-    "/v1/client/fs/stat/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::stat(id);
-    "/v1/client/fs/cat/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::cat(id);
-    "/v1/client/fs/readat/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::read_at(id);
-    "/v1/client/fs/stream/{}": Node, Of(Allocation, &[ReadFs]) => |id| logs::stream(id);
-    "/v1/client/fs/logs/{}": Node, Of(Allocation, &[ReadLogs, ReadFs]) => |id| logs::logs(id);
+    "/v1/client/fs/ls/{}": Node, OnObject(Allocation, &[ReadFs]) => |id| files::list(id);
+    "/v1/client/fs/stat/{}": Node, OnObject(Allocation, &[ReadFs]) => |id| files::stat(id);
+    "/v1/client/fs/cat/{}": Node, OnObject(Allocation, &[ReadFs]) => |id| files::cat(id);
+    "/v1/client/fs/readat/{}": Node, OnObject(Allocation, &[ReadFs]) => |id| files::read_at(id);
+    "/v1/client/fs/stream/{}": Node, OnObject(Allocation, &[ReadFs]) => |id| logs::stream(id);
+    "/v1/client/fs/logs/{}": Node, OnObject(Allocation, &[ReadLogs, ReadFs]) => |id| logs::logs(id);
 
     "/v1/evaluations": State, List(&[ReadJob]), Management => evaluations::collection();
     "/v1/evaluations/count": State, List(&[ReadJob]) => evaluations::count();
-    "/v1/evaluation/{}": State, Of(Evaluation, &[ReadJob]) => |id| evaluations::read(id);
-    "/v1/evaluation/{}/allocations": State, Of(Evaluation, &[ReadJob]) => |id| evaluations::allocations(id);
+    "/v1/evaluation/{}": State, OnObject(Evaluation, &[ReadJob]) => |id| evaluations::read(id);
+    "/v1/evaluation/{}/allocations": State, OnObject(Evaluation, &[ReadJob]) => |id| evaluations::allocations(id);
 
     "/v1/deployments": State, List(&[ReadJob]) => deployments::list();
-    "/v1/deployment/allocations/{}": State, Of(Deployment, &[ReadJob]) => |id| deployments::allocations(id);
-    "/v1/deployment/fail/{}": State, Of(Deployment, &[FailDeployment]) => |id| deployments::change("fail", id);
-    "/v1/deployment/pause/{}": State, Of(Deployment, &[PauseDeployment]) => |id| deployments::change("pause", id);
-    "/v1/deployment/promote/{}": State, Of(Deployment, &[PromoteDeployment]) => |id| deployments::change("promote", id);
-    "/v1/deployment/unblock/{}": State, Of(Deployment, &[UnblockDeployment]) => |id| deployments::change("unblock", id);
-    "/v1/deployment/allocation-health/{}": State, Of(Deployment, &[SetAllocHealthDeployment]) =>
-        |id| deployments::change("allocation-health", id);
-    "/v1/deployment/{}": State, Of(Deployment, &[ReadJob]) => |id| deployments::read(id);
+    "/v1/deployment/allocations/{}": State, OnObject(Deployment, &[ReadJob]) => |id| deployments::allocations(id);
+    "/v1/deployment/fail/{}": State, OnObject(Deployment, &[FailDeployment]) => |id| deployments::apply_action("fail", id);
+    "/v1/deployment/pause/{}": State, OnObject(Deployment, &[PauseDeployment]) => |id| deployments::apply_action("pause", id);
+    "/v1/deployment/promote/{}": State, OnObject(Deployment, &[PromoteDeployment]) => |id| deployments::apply_action("promote", id);
+    "/v1/deployment/unblock/{}": State, OnObject(Deployment, &[UnblockDeployment]) => |id| deployments::apply_action("unblock", id);
+    "/v1/deployment/allocation-health/{}": State, OnObject(Deployment, &[SetAllocHealthDeployment]) =>
+        |id| deployments::apply_action("allocation-health", id);
+    "/v1/deployment/{}": State, OnObject(Deployment, &[ReadJob]) => |id| deployments::read(id);
 
     "/v1/services": State, Services => services::list();
     "/v1/service/{}": State, Services => |name| services::read(name);
     "/v1/service/{}/*": State, Namespace(&[DeleteServiceRegistration]) => |name, id| services::delete(name, id);
     "/v1/vars": State, PerItem => variables::list();
-    "/v1/var/*": State, Variables => |path| variables::one(path);
-    "/v1/kv": State, Kv => kv::one("");
-    "/v1/kv/*": State, Kv => |key| kv::one(key);
+    "/v1/var/*": State, Variables => |path| variables::handle(path);
+    "/v1/kv": State, Kv => kv::handle("");
+    "/v1/kv/*": State, Kv => |key| kv::handle(key);
 
     "/v1/volumes": State, List(LIST_VOLUMES), InBody(&[CsiWriteVolume]) => volumes::collection();
-    "/v1/volumes/external": Leader, Namespace(&[CsiListVolume, CsiReadVolume]) => csi::external();
+    "/v1/volumes/external": Leader, Namespace(&[CsiListVolume, CsiReadVolume]) => csi::list_external();
     "/v1/volumes/snapshot": Leader, Namespace(&[CsiListVolume, CsiReadVolume]), Namespace(&[CsiWriteVolume]) =>
         csi::snapshots();
     "/v1/volumes/claims": State, List(&[HostVolumeRead]) => host_volumes::claims();
@@ -172,16 +172,16 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/volume/csi/*/delete": State, Namespace(&[CsiWriteVolume]) => |id| csi::delete(id);
     "/v1/volume/csi/*/detach": State, Namespace(&[CsiMountVolume]) => |id| csi::detach(id);
     "/v1/volume/csi/*": State, Namespace(&[CsiReadVolume, CsiMountVolume, ReadJob]), InBody(&[CsiWriteVolume]), Namespace(&[CsiWriteVolume]) =>
-        |id| csi::one(id);
+        |id| csi::handle(id);
     "/v1/volume/host/create": State, InBody(&[HostVolumeCreate]) => host_volumes::create();
     "/v1/volume/host/register": State, InBody(&[HostVolumeRegister]) => host_volumes::register();
     "/v1/volume/host/{}/delete": State, Namespace(&[HostVolumeDelete]) => |id| host_volumes::delete(id);
     "/v1/volume/host/{}": State, Namespace(&[HostVolumeRead]), InBody(&[HostVolumeRegister]), Namespace(&[HostVolumeDelete]) =>
-        |id| host_volumes::one(id);
+        |id| host_volumes::handle(id);
     "/v1/plugins": State, Plugin(Level::List) => plugins::list();
-    "/v1/plugin/csi/*": State, Plugin(Read), Management => |id| plugins::one(id);
+    "/v1/plugin/csi/*": State, Plugin(Read), Management => |id| plugins::handle(id);
 
-    "/v1/agent/self": Agent, Agent(Read) => agent::describe();
+    "/v1/agent/self": Agent, Agent(Read) => agent::read_self();
     "/v1/agent/health": Agent, Public => agent::health();
     "/v1/agent/members": ServerAgent, Node(Read) => agent::members();
     "/v1/agent/hosts": Agent, Node(Read) => agent::hosts();
@@ -205,8 +205,8 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/system/gc": State, Management => system::collect_garbage();
     "/v1/system/reconcile/summaries": State, Management => system::reconcile_summaries();
     "/v1/namespaces": State, PerItem, Management => namespaces::list();
-    "/v1/namespace": State, Management => namespaces::one(None);
-    "/v1/namespace/{}": State, NamedNamespace, Management => |name| namespaces::one(Some(name));
+    "/v1/namespace": State, Management => namespaces::handle(None);
+    "/v1/namespace/{}": State, NamedNamespace, Management => |name| namespaces::handle(Some(name));
     "/v1/event/stream": State, PerItem => events::stream();
     "/v1/scaling/policies": State, List(&[ListScalingPolicies, ReadJob]) => scaling::list();
     "/v1/scaling/policy/{}": State, InBody(&[ReadScalingPolicy, ReadJob]) => |id| scaling::read(id);
@@ -216,17 +216,17 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/operator/raft/configuration": State, Management => operator::raft_configuration();
     "/v1/operator/raft/peer": State, Management => operator::remove_peer();
     "/v1/operator/raft/transfer-leadership": State, Management => operator::transfer_leadership();
-    "/v1/operator/snapshot": LeaderUnlessStale, OperatorMay(SnapshotSave), Management => operator::snapshot();
-    "/v1/operator/keyring/keys": State, OperatorMay(KeyringRead) => operator::keyring();
-    "/v1/operator/keyring/rotate": State, OperatorMay(KeyringRotate) => keyring::rotate();
-    "/v1/operator/keyring/key/{}": State, OperatorMay(KeyringDelete) => |id| keyring::delete(id);
+    "/v1/operator/snapshot": LeaderUnlessStale, OperatorAllows(SnapshotSave), Management => operator::snapshot();
+    "/v1/operator/keyring/keys": State, OperatorAllows(KeyringRead) => operator::keyring();
+    "/v1/operator/keyring/rotate": State, OperatorAllows(KeyringRotate) => keyring::rotate();
+    "/v1/operator/keyring/key/{}": State, OperatorAllows(KeyringDelete) => |id| keyring::delete(id);
     "/v1/operator/keyring/export": Leader, Management => keyring::export();
     "/v1/operator/keyring/import": Leader, Management => keyring::import();
     "/v1/operator/autopilot/configuration": State, Operator(Read), Operator(Write) =>
         operator::autopilot_configuration();
     "/v1/operator/autopilot/health": Leader, Operator(Read) => operator::autopilot_health();
     "/v1/operator/rehearsal": State, Management => unavailable::rehearsal_or_not_found();
-    "/v1/operator/license": State, OperatorMay(LicenseRead) => unavailable::license();
+    "/v1/operator/license": State, OperatorAllows(LicenseRead) => unavailable::license();
 
     "/v1/quotas": State, Management => unavailable::enterprise();
     "/v1/quota": State, Management => unavailable::enterprise();

@@ -11,7 +11,7 @@ use crate::tree::{self, Expression};
 use crate::value::{Value, number_to_json};
 
 impl Decoder<'_, '_> {
-    pub(super) fn unsuitable(&self, expression: &Expression, expected: &str) -> Problem {
+    pub(super) fn unsuitable_value(&self, expression: &Expression, expected: &str) -> Problem {
         Problem::new(
             self.inside_quotes(expression.span),
             "Unsuitable value type",
@@ -28,17 +28,17 @@ impl Decoder<'_, '_> {
         span
     }
 
-    pub(super) fn texts(&self, value: &Value, expression: &Expression) -> ParseResult<Json> {
+    pub(super) fn convert_text_list(&self, value: &Value, expression: &Expression) -> ParseResult<Json> {
         let Some(list) = value.as_list() else {
             return Err(
-                self.unsuitable(expression, &format!("list of string required, but have {}", value.type_name()))
+                self.unsuitable_value(expression, &format!("list of string required, but have {}", value.type_name()))
             );
         };
         let items = list.items.iter().enumerate().map(|(index, item)| {
             let text = item.to_text().filter(|_| !item.is_null());
             let text = text.ok_or_else(|| {
-                self.unsuitable(
-                    element(expression, index),
+                self.unsuitable_value(
+                    element_expression(expression, index),
                     &format!("element {index}: string required, but have {}", item.type_name()),
                 )
             })?;
@@ -62,7 +62,7 @@ impl Decoder<'_, '_> {
                 Value::Number(number) => format!("the number {number}"),
                 other => format!("a {}", other.type_name()),
             };
-            self.unsuitable(expression, &format!("{expected} is required for {name}, but this is {actual}"))
+            self.unsuitable_value(expression, &format!("{expected} is required for {name}, but this is {actual}"))
         };
         match argument.kind {
             Kind::Text => {
@@ -90,8 +90,8 @@ impl Decoder<'_, '_> {
                 }
                 _ => Err(type_error("a duration such as \"30s\"")),
             },
-            Kind::Texts => self.texts(value, expression),
-            Kind::Integers => {
+            Kind::TextList => self.convert_text_list(value, expression),
+            Kind::IntegerList => {
                 let list = value.as_list().ok_or_else(|| type_error("a list of numbers"))?;
                 let items = list.items.iter().map(|item| {
                     let number = item.to_number().filter(|number| number.to_i64().is_some());
@@ -101,24 +101,24 @@ impl Decoder<'_, '_> {
             }
             Kind::TextMap => {
                 let map = value.as_map().ok_or_else(|| type_error("a map of strings"))?;
-                let mut texts = Map::new();
+                let mut strings = Map::new();
                 for (key, item) in map.items.iter().filter(|(_, item)| !item.is_null()) {
                     let text = item.to_text().ok_or_else(|| {
-                        self.unsuitable(
+                        self.unsuitable_value(
                             expression,
                             &format!("element {key:?}: string required, but have {}", item.type_name()),
                         )
                     })?;
-                    texts.insert(key.to_string(), Json::String(text.to_string()));
+                    strings.insert(key.to_string(), Json::String(text.to_string()));
                 }
-                Ok(Json::Object(texts))
+                Ok(Json::Object(strings))
             }
         }
     }
 }
 
 /// Returns the expression of one element if the list is a literal, so that an error can point at it.
-fn element(expression: &Expression, index: usize) -> &Expression {
+fn element_expression(expression: &Expression, index: usize) -> &Expression {
     match &expression.kind {
         tree::Kind::List(items) => items.get(index).unwrap_or(expression),
         _ => expression,

@@ -15,7 +15,7 @@ use crate::value::Value;
 pub(super) type Iteration = [(Arc<str>, Value); 1];
 
 /// The parts of a dynamic block.
-pub(super) struct DynamicForm<'t> {
+pub(super) struct DynamicBlock<'t> {
     pub(super) kind: &'t str,
     pub(super) kind_span: Span,
     head: Span,
@@ -26,8 +26,8 @@ pub(super) struct DynamicForm<'t> {
     content: &'t Body,
 }
 
-impl<'t> DynamicForm<'t> {
-    pub(super) fn read(block: &'t Block) -> ParseResult<Self> {
+impl<'t> DynamicBlock<'t> {
+    pub(super) fn parse(block: &'t Block) -> ParseResult<Self> {
         let [label] = &*block.labels else {
             let span = block.labels.get(1).map_or(block.brace, |label| label.span);
             return Err(Problem::new(

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value as Json};
 
-use super::dynamic::DynamicForm;
+use super::dynamic::DynamicBlock;
 use super::{BlockInstance, Decoder, Dialect};
 use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::Scope;
@@ -10,12 +10,12 @@ use crate::tree::{self, Attribute, Block, Body, Item};
 use crate::value::Value;
 
 impl Decoder<'_, '_> {
-    pub(super) fn text_map(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
+    pub(super) fn decode_text_map(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
         let mut map = Map::new();
-        self.map_items(body, scope, &mut |decoder, attribute, value| {
+        self.visit_map_items(body, scope, &mut |decoder, attribute, value| {
             let Some(text) = value.to_text() else {
-                let problem =
-                    decoder.unsuitable(&attribute.value, &format!("string required, but have {}", value.type_name()));
+                let problem = decoder
+                    .unsuitable_value(&attribute.value, &format!("string required, but have {}", value.type_name()));
                 return decoder.report(problem);
             };
             map.insert(attribute.name.clone(), Json::String(text.to_string()));
@@ -23,11 +23,13 @@ impl Decoder<'_, '_> {
         map
     }
 
-    pub(super) fn list_map(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
+    pub(super) fn decode_list_map(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
         let mut map = Map::new();
-        self.map_items(body, scope, &mut |decoder, attribute, value| match decoder.texts(&value, &attribute.value) {
-            Ok(texts) => {
-                map.insert(attribute.name.clone(), texts);
+        self.visit_map_items(body, scope, &mut |decoder, attribute, value| match decoder
+            .convert_text_list(&value, &attribute.value)
+        {
+            Ok(strings) => {
+                map.insert(attribute.name.clone(), strings);
             }
             Err(problem) => decoder.report(problem),
         });
@@ -35,7 +37,7 @@ impl Decoder<'_, '_> {
     }
 
     /// Visits the arguments of a block that allows any name but no nested blocks.
-    pub(super) fn map_items(
+    pub(super) fn visit_map_items(
         &mut self,
         body: &Body,
         scope: &Scope<'_>,
@@ -76,7 +78,7 @@ impl Decoder<'_, '_> {
                     Ok(Value::Null) => {}
                     Ok(value) => {
                         if let Err(problem) = self.evaluator.charge(attribute.span, value.size()) {
-                            return self.stop(problem, map);
+                            return self.report_and_return(problem, map);
                         }
                         let json = value.to_json();
                         let is_object_literal =
@@ -89,37 +91,37 @@ impl Decoder<'_, '_> {
                     Err(problem) => self.report(problem),
                 },
                 Item::Block(block) if block.kind == "dynamic" => {
-                    if let Err(problem) = self.schemaless_dynamic(block, scope, &mut map) {
+                    if let Err(problem) = self.expand_schemaless_dynamic(block, scope, &mut map) {
                         self.report(problem);
                     }
                 }
-                Item::Block(block) => self.schemaless_block(&BlockInstance::from_block(block), scope, &mut map),
+                Item::Block(block) => self.decode_schemaless_block(&BlockInstance::from_block(block), scope, &mut map),
             }
         }
         map
     }
 
-    pub(super) fn stop(&mut self, problem: Problem, map: Map<String, Json>) -> Map<String, Json> {
+    pub(super) fn report_and_return(&mut self, problem: Problem, map: Map<String, Json>) -> Map<String, Json> {
         self.report(problem);
         map
     }
 
-    pub(super) fn schemaless_dynamic(
+    pub(super) fn expand_schemaless_dynamic(
         &mut self,
         block: &Block,
         scope: &Scope<'_>,
         map: &mut Map<String, Json>,
     ) -> ParseResult<()> {
-        let form = DynamicForm::read(block)?;
-        for names in form.iterations(self.evaluator, scope)? {
-            let inner = scope.child(&names);
-            let instance = form.instance(form.labels(self.evaluator, &inner)?);
-            self.schemaless_block(&instance, &inner, map);
+        let dynamic = DynamicBlock::parse(block)?;
+        for bindings in dynamic.iterations(self.evaluator, scope)? {
+            let child_scope = scope.child(&bindings);
+            let instance = dynamic.instance(dynamic.labels(self.evaluator, &child_scope)?);
+            self.decode_schemaless_block(&instance, &child_scope, map);
         }
         Ok(())
     }
 
-    pub(super) fn schemaless_block(
+    pub(super) fn decode_schemaless_block(
         &mut self,
         block: &BlockInstance<'_>,
         scope: &Scope<'_>,

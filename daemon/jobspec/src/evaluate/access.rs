@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_text::nearest;
 
-use super::{Evaluator, LocalState, MAX_RECURSION, REPORTED, Scope, Unknown};
+use super::{ALREADY_REPORTED, Evaluator, LocalState, MAX_RECURSION, Scope, UnknownNamePolicy};
 use crate::MAX_CANDIDATES;
 use crate::diagnostic::{ParseResult, Problem};
 use crate::source::Span;
@@ -12,29 +12,34 @@ use crate::tree::{Kind, Reference, Step, StepKind};
 use crate::value::{ListKind, Value};
 
 impl Evaluator<'_> {
-    pub(super) fn reference(&self, reference: &Reference, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
+    pub(super) fn evaluate_reference(
+        &self,
+        reference: &Reference,
+        span: Span,
+        scope: &Scope<'_>,
+    ) -> ParseResult<Value> {
         let root = &*reference.root;
         if let Some(value) = scope.get(root) {
-            return self.steps(value.clone(), &reference.steps, scope);
+            return self.apply_steps(value.clone(), &reference.steps, scope);
         }
         match root {
             "var" if self.variables.borrow().is_some() => {
                 let variables = self.variables.borrow().clone().unwrap_or(Value::Null);
-                self.steps(variables, &reference.steps, scope)
+                self.apply_steps(variables, &reference.steps, scope)
             }
-            "local" if self.locals.borrow().is_some() => self.local(reference, span, scope),
-            _ if self.unknown.get() == Unknown::Error => {
+            "local" if self.locals.borrow().is_some() => self.evaluate_local_reference(reference, span, scope),
+            _ if self.unknown_names.get() == UnknownNamePolicy::Error => {
                 let detail = format!("Variables may not be used here, so {root:?} cannot be resolved.");
                 Err(Problem::new(span, "Variables not allowed", detail))
             }
             _ => {
                 for step in &reference.steps {
-                    let literal = match &step.kind {
+                    let is_literal = match &step.kind {
                         StepKind::Attribute(_) => true,
                         StepKind::Index(key) => matches!(key.kind, Kind::Text(_) | Kind::Number(_)),
                         _ => false,
                     };
-                    if !literal {
+                    if !is_literal {
                         let detail = format!(
                             "{root} is known only where the task runs, so it can be indexed only by literal names \
                              and numbers."
@@ -48,58 +53,63 @@ impl Evaluator<'_> {
         }
     }
 
-    pub(super) fn local(&self, reference: &Reference, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
+    pub(super) fn evaluate_local_reference(
+        &self,
+        reference: &Reference,
+        span: Span,
+        scope: &Scope<'_>,
+    ) -> ParseResult<Value> {
         match reference.steps.split_first() {
             Some((Step { kind: StepKind::Attribute(name), span: step }, rest)) => {
                 let value = self.local_value(name, *step)?;
-                self.steps(value, rest, scope)
+                self.apply_steps(value, rest, scope)
             }
             _ => {
                 let names: Vec<String> =
                     self.locals.borrow().iter().flat_map(|locals| locals.keys().cloned()).collect();
                 let values =
                     names.into_iter().map(|name| Ok((Arc::from(name.as_str()), self.local_value(&name, span)?)));
-                let all = Value::object(values.collect::<ParseResult<_>>()?);
-                self.steps(self.check_limits(span, all)?, &reference.steps, scope)
+                let all_locals = Value::object(values.collect::<ParseResult<_>>()?);
+                self.apply_steps(self.check_limits(span, all_locals)?, &reference.steps, scope)
             }
         }
     }
 
     /// Evaluates a local value at its first use.
-    pub fn local_value(&self, name: &str, step: Span) -> ParseResult<Value> {
+    pub fn local_value(&self, name: &str, span: Span) -> ParseResult<Value> {
         let (expression, state) = {
             let locals = self.locals.borrow();
             let Some(local) = locals.as_ref().and_then(|locals| locals.get(name)) else {
                 let names = locals.iter().flat_map(|locals| locals.keys().map(String::as_str));
-                return Err(missing_attribute(name, step, names));
+                return Err(missing_attribute(name, span, names));
             };
             (local.expression, local.state.clone())
         };
-        let set = |state: LocalState| {
+        let set_state = |state: LocalState| {
             if let Some(local) = self.locals.borrow_mut().as_mut().and_then(|locals| locals.get_mut(name)) {
                 local.state = state;
             }
         };
         match state {
-            LocalState::Known(value) => Ok(value),
-            LocalState::Failed => Err(Problem::new(step, REPORTED, "")),
-            LocalState::Running => {
+            LocalState::Evaluated(value) => Ok(value),
+            LocalState::Failed => Err(Problem::new(span, ALREADY_REPORTED, "")),
+            LocalState::Evaluating => {
                 let detail = format!("The local value {name:?} depends on itself.");
-                Err(Problem::new(step, "Circular reference between locals", detail))
+                Err(Problem::new(span, "Circular reference between locals", detail))
             }
             LocalState::Pending => {
-                set(LocalState::Running);
+                set_state(LocalState::Evaluating);
                 match self.evaluate(expression, &Scope::root(&[])) {
                     Ok(value) => {
-                        set(LocalState::Known(value.clone()));
+                        set_state(LocalState::Evaluated(value.clone()));
                         Ok(value)
                     }
                     Err(problem) => {
-                        set(LocalState::Failed);
-                        if problem.summary != REPORTED {
+                        set_state(LocalState::Failed);
+                        if problem.summary != ALREADY_REPORTED {
                             self.local_problems.borrow_mut().push(problem);
                         }
-                        Err(Problem::new(step, REPORTED, ""))
+                        Err(Problem::new(span, ALREADY_REPORTED, ""))
                     }
                 }
             }
@@ -119,28 +129,34 @@ impl Evaluator<'_> {
         }
     }
 
-    pub(super) fn steps(&self, mut value: Value, steps: &[Step], scope: &Scope<'_>) -> ParseResult<Value> {
+    pub(super) fn apply_steps(&self, mut value: Value, steps: &[Step], scope: &Scope<'_>) -> ParseResult<Value> {
         for (index, step) in steps.iter().enumerate() {
             value = match &step.kind {
-                StepKind::Attribute(name) => attribute(&value, name, step.span)?,
+                StepKind::Attribute(name) => get_attribute(&value, name, step.span)?,
                 StepKind::Index(key) => {
                     let key = self.evaluate(key, scope)?;
                     self.charge(step.span, key.size())?;
-                    element(&value, &key, step.span)?
+                    get_element(&value, &key, step.span)?
                 }
-                StepKind::FullSplat => return self.splat(value, &steps[index + 1..], &[], step.span, scope),
+                StepKind::FullSplat => return self.apply_splat(value, &steps[index + 1..], &[], step.span, scope),
                 StepKind::AttributeSplat => {
                     let rest = &steps[index + 1..];
                     let attribute_count =
                         rest.iter().take_while(|step| matches!(step.kind, StepKind::Attribute(_))).count();
-                    return self.splat(value, &rest[..attribute_count], &rest[attribute_count..], step.span, scope);
+                    return self.apply_splat(
+                        value,
+                        &rest[..attribute_count],
+                        &rest[attribute_count..],
+                        step.span,
+                        scope,
+                    );
                 }
             };
         }
         Ok(value)
     }
 
-    pub(super) fn splat(
+    pub(super) fn apply_splat(
         &self,
         value: Value,
         per_element: &[Step],
@@ -160,27 +176,27 @@ impl Evaluator<'_> {
         self.charge(span, 16 * items.len() as u64)?;
         self.depth.set(depth + 1);
         let items: ParseResult<Vec<Value>> =
-            items.into_iter().map(|item| self.steps(item, per_element, scope)).collect();
+            items.into_iter().map(|item| self.apply_steps(item, per_element, scope)).collect();
         self.depth.set(depth);
         let kind = match &value {
             Value::List(list) if list.kind != ListKind::Tuple => ListKind::List,
             _ => ListKind::Tuple,
         };
         let list = self.check_limits(span, Value::list(kind, items?))?;
-        if remaining.is_empty() { Ok(list) } else { self.steps(list, remaining, scope) }
+        if remaining.is_empty() { Ok(list) } else { self.apply_steps(list, remaining, scope) }
     }
 }
 
-fn missing_attribute<'n>(name: &str, span: Span, known: impl IntoIterator<Item = &'n str>) -> Problem {
+fn missing_attribute<'n>(name: &str, span: Span, candidates: impl IntoIterator<Item = &'n str>) -> Problem {
     let problem =
         Problem::new(span, "Unsupported attribute", format!("This object does not have an attribute named {name:?}."));
-    match nearest(name, known.into_iter().take(MAX_CANDIDATES)) {
-        Some(suggestion) => problem.hint(format!("did you mean {suggestion:?}?")),
+    match nearest(name, candidates.into_iter().take(MAX_CANDIDATES)) {
+        Some(suggestion) => problem.with_hint(format!("did you mean {suggestion:?}?")),
         None => problem,
     }
 }
 
-fn attribute(value: &Value, name: &str, span: Span) -> ParseResult<Value> {
+fn get_attribute(value: &Value, name: &str, span: Span) -> ParseResult<Value> {
     match value {
         Value::Map(map) => match map.items.get(name) {
             Some(value) => Ok(value.clone()),
@@ -210,7 +226,7 @@ fn attribute(value: &Value, name: &str, span: Span) -> ParseResult<Value> {
     }
 }
 
-pub(crate) fn element(value: &Value, key: &Value, span: Span) -> ParseResult<Value> {
+pub(crate) fn get_element(value: &Value, key: &Value, span: Span) -> ParseResult<Value> {
     let invalid = |detail: String| Problem::new(span, "Invalid index", detail);
     match value {
         Value::List(list) => {
@@ -240,7 +256,7 @@ pub(crate) fn element(value: &Value, key: &Value, span: Span) -> ParseResult<Val
                 None => {
                     let problem = invalid(format!("There is no element named {key:?}."));
                     Err(match nearest(&key, map.items.keys().map(|key| &**key).take(MAX_CANDIDATES)) {
-                        Some(suggestion) => problem.hint(format!("did you mean {suggestion:?}?")),
+                        Some(suggestion) => problem.with_hint(format!("did you mean {suggestion:?}?")),
                         None => problem,
                     })
                 }

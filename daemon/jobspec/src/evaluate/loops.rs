@@ -14,15 +14,17 @@ use crate::value::{SIZE_LIMIT, Value};
 type Iteration = Vec<(Arc<str>, Value)>;
 
 impl Evaluator<'_> {
-    pub(super) fn for_expression(&self, form: &For, scope: &Scope<'_>) -> ParseResult<Value> {
+    pub(super) fn evaluate_for(&self, for_expr: &For, scope: &Scope<'_>) -> ParseResult<Value> {
         let mut list = Vec::new();
         let mut object: BTreeMap<Arc<str>, Value> = BTreeMap::new();
         let mut groups: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
-        for names in self.iterate(&form.collection, form.key_name.as_ref(), &form.value_name, scope)? {
-            let inner = scope.child(&names);
-            self.charge(form.value.span, 96)?;
-            if let Some(condition) = &form.condition {
-                let condition_value = self.evaluate(condition, &inner)?;
+        for bindings in
+            self.iterations(&for_expr.collection, for_expr.key_name.as_ref(), &for_expr.value_name, scope)?
+        {
+            let child_scope = scope.child(&bindings);
+            self.charge(for_expr.value.span, 96)?;
+            if let Some(condition) = &for_expr.condition {
+                let condition_value = self.evaluate(condition, &child_scope)?;
                 match condition_value.to_bool() {
                     Some(true) => {}
                     Some(false) => continue,
@@ -35,13 +37,13 @@ impl Evaluator<'_> {
                     }
                 }
             }
-            let Some(key) = &form.key else {
-                list.push(self.evaluate(&form.value, &inner)?);
+            let Some(key) = &for_expr.key else {
+                list.push(self.evaluate(&for_expr.value, &child_scope)?);
                 continue;
             };
-            let name = self.key(key, &inner)?;
-            let value = self.evaluate(&form.value, &inner)?;
-            if form.group {
+            let name = self.evaluate_key(key, &child_scope)?;
+            let value = self.evaluate(&for_expr.value, &child_scope)?;
+            if for_expr.group {
                 groups.entry(name).or_default().push(value);
                 continue;
             }
@@ -56,7 +58,7 @@ impl Evaluator<'_> {
                 }
             }
         }
-        Ok(match (&form.key, form.group) {
+        Ok(match (&for_expr.key, for_expr.group) {
             (None, _) => Value::tuple(list),
             (Some(_), true) => {
                 Value::object(groups.into_iter().map(|(key, items)| (key, Value::tuple(items))).collect())
@@ -66,7 +68,7 @@ impl Evaluator<'_> {
     }
 
     /// Returns the variables of each iteration.
-    pub(super) fn iterate(
+    pub(super) fn iterations(
         &self,
         collection: &Expression,
         key: Option<&Arc<str>>,
@@ -83,14 +85,20 @@ impl Evaluator<'_> {
         };
         self.charge(collection.span, 128 * pairs.len() as u64)?;
         let iterations = pairs.into_iter().map(|(item_key, item)| {
-            let mut names = vec![(Arc::clone(value), item)];
-            names.extend(key.map(|key| (Arc::clone(key), item_key)));
-            names
+            let mut bindings = vec![(Arc::clone(value), item)];
+            bindings.extend(key.map(|key| (Arc::clone(key), item_key)));
+            bindings
         });
         Ok(iterations.collect())
     }
 
-    pub(super) fn template(&self, parts: &[Part], scope: &Scope<'_>, span: Span, out: &mut String) -> ParseResult<()> {
+    pub(super) fn render_template(
+        &self,
+        parts: &[Part],
+        scope: &Scope<'_>,
+        span: Span,
+        out: &mut String,
+    ) -> ParseResult<()> {
         for part in parts {
             match part {
                 Part::Text(text) => self.append(text, span, out)?,
@@ -114,11 +122,11 @@ impl Evaluator<'_> {
                         let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
                         return Err(Problem::new(condition.span, "Incorrect condition type", detail));
                     };
-                    self.template(if condition_value { then_parts } else { else_parts }, scope, span, out)?;
+                    self.render_template(if condition_value { then_parts } else { else_parts }, scope, span, out)?;
                 }
                 Part::For(TemplateFor { key_name, value_name, collection, body }) => {
-                    for names in self.iterate(collection, key_name.as_ref(), value_name, scope)? {
-                        self.template(body, &scope.child(&names), span, out)?;
+                    for bindings in self.iterations(collection, key_name.as_ref(), value_name, scope)? {
+                        self.render_template(body, &scope.child(&bindings), span, out)?;
                     }
                 }
             }

@@ -8,19 +8,19 @@ use crate::tree::{Binary, Expression, Kind, Unary};
 use crate::value::Value;
 
 impl Evaluator<'_> {
-    pub(super) fn number(&self, value: &Value, span: Span) -> ParseResult<Number> {
+    pub(super) fn number_operand(&self, value: &Value, span: Span) -> ParseResult<Number> {
         self.charge(span, value.size())?;
         let number = value.to_number().ok_or_else(|| invalid_operand(value, "a number", span))?;
         self.charge(span, number.cost())?;
         Ok(number)
     }
 
-    pub(super) fn bool(&self, value: &Value, span: Span) -> ParseResult<bool> {
+    pub(super) fn bool_operand(&self, value: &Value, span: Span) -> ParseResult<bool> {
         self.charge(span, value.size())?;
         value.to_bool().ok_or_else(|| invalid_operand(value, "a bool", span))
     }
 
-    pub(super) fn unary(
+    pub(super) fn evaluate_unary(
         &self,
         operator: Unary,
         expression: &Expression,
@@ -30,12 +30,12 @@ impl Evaluator<'_> {
         let value = self.evaluate(expression, scope)?;
         self.charge(span, 48)?;
         match operator {
-            Unary::Negate => Ok(Value::Number(self.number(&value, expression.span)?.negate())),
-            Unary::Not => Ok(Value::Bool(!self.bool(&value, expression.span)?)),
+            Unary::Negate => Ok(Value::Number(self.number_operand(&value, expression.span)?.negate())),
+            Unary::Not => Ok(Value::Bool(!self.bool_operand(&value, expression.span)?)),
         }
     }
 
-    pub(super) fn binary(
+    pub(super) fn evaluate_binary(
         &self,
         operator: Binary,
         left: &Expression,
@@ -45,19 +45,19 @@ impl Evaluator<'_> {
     ) -> ParseResult<Value> {
         let first = self.evaluate(left, scope)?;
         if let Binary::And | Binary::Or = operator {
-            let first = self.bool(&first, left.span)?;
+            let first = self.bool_operand(&first, left.span)?;
             if first == (operator == Binary::Or) {
                 return Ok(Value::Bool(first));
             }
             let second = self.evaluate(right, scope)?;
-            return Ok(Value::Bool(self.bool(&second, right.span)?));
+            return Ok(Value::Bool(self.bool_operand(&second, right.span)?));
         }
         let second = self.evaluate(right, scope)?;
         if let Binary::Equal | Binary::NotEqual = operator {
             self.charge(span, first.size().min(second.size()))?;
-            return Ok(Value::Bool(first.is_same(&second) == (operator == Binary::Equal)));
+            return Ok(Value::Bool(first.strictly_equals(&second) == (operator == Binary::Equal)));
         }
-        let (a, b) = (self.number(&first, left.span)?, self.number(&second, right.span)?);
+        let (a, b) = (self.number_operand(&first, left.span)?, self.number_operand(&second, right.span)?);
         self.charge(span, 256)?;
         let result = match operator {
             Binary::Less => return Ok(Value::Bool(a < b)),
@@ -85,7 +85,7 @@ impl Evaluator<'_> {
             .ok_or_else(|| Problem::new(span, "Operation failed", "The result has too many digits."))
     }
 
-    pub(super) fn conditional(
+    pub(super) fn evaluate_conditional(
         &self,
         condition: &Expression,
         if_true: &Expression,
@@ -104,11 +104,11 @@ impl Evaluator<'_> {
             let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
             return Err(Problem::new(condition.span, "Incorrect condition type", detail));
         };
-        let (chosen, other) = if is_true { (if_true, if_false) } else { (if_false, if_true) };
-        let value = self.evaluate(chosen, scope)?;
+        let (taken_branch, other_branch) = if is_true { (if_true, if_false) } else { (if_false, if_true) };
+        let value = self.evaluate(taken_branch, scope)?;
         // Both branches have one type, so a number is converted if the other branch is a string. Errors in the other
         // branch are ignored.
-        if let (Value::Number(_) | Value::Bool(_), Kind::Text(_) | Kind::Template(_)) = (&value, &other.kind)
+        if let (Value::Number(_) | Value::Bool(_), Kind::Text(_) | Kind::Template(_)) = (&value, &other_branch.kind)
             && let Some(text) = value.to_text()
         {
             return Ok(Value::Text(text));

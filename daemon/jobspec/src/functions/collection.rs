@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Arguments, Function, FunctionError, FunctionResult, texts_to_list};
-use crate::evaluate::element as element_of;
+use super::{Arguments, Function, FunctionError, FunctionResult, list_of_texts};
+use crate::evaluate::get_element as element_of;
 use crate::number::Number;
 use crate::source::Span;
-use crate::types::unify;
+use crate::types::unify_types;
 use crate::value::{ListKind, MapKind, Value};
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -46,7 +46,7 @@ fn chunklist(a: &Arguments<'_>) -> FunctionResult {
 
 fn coalesce(a: &Arguments<'_>) -> FunctionResult {
     let mut values = a.values.to_vec();
-    unify(&mut values);
+    unify_types(&mut values);
     values.into_iter().find(|value| !value.is_null()).ok_or_else(|| "no non-null arguments".into())
 }
 
@@ -60,42 +60,42 @@ fn coalescelist(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn compact(a: &Arguments<'_>) -> FunctionResult {
-    let kept = a
+    let strings = a
         .list(0)?
         .items
         .iter()
         .filter(|item| !item.is_null())
         .map(|item| item.to_text().ok_or_else(|| a.type_error(0, "a list of strings")));
-    let kept = kept.collect::<Result<Vec<_>, _>>()?;
-    Ok(texts_to_list(kept.into_iter().filter(|text| !text.is_empty())))
+    let strings = strings.collect::<Result<Vec<_>, _>>()?;
+    Ok(list_of_texts(strings.into_iter().filter(|text| !text.is_empty())))
 }
 
 fn concat(a: &Arguments<'_>) -> FunctionResult {
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     let mut kind = ListKind::List;
     for index in 0..a.len() {
         let list = a.list(index)?;
         if list.kind != ListKind::List {
             kind = ListKind::Tuple;
         }
-        all.extend(list.items.iter().cloned());
+        items.extend(list.items.iter().cloned());
     }
-    Ok(Value::list(kind, all))
+    Ok(Value::list(kind, items))
 }
 
 fn contains(a: &Arguments<'_>) -> FunctionResult {
-    let wanted = a.value(1);
-    Ok(Value::Bool(a.list(0)?.items.iter().any(|item| item.equals(wanted))))
+    let needle = a.value(1);
+    Ok(Value::Bool(a.list(0)?.items.iter().any(|item| item.equals(needle))))
 }
 
 /// Keeps the first occurrence of each value. The search uses a sorted copy, so that long lists stay cheap.
 fn distinct(a: &Arguments<'_>) -> FunctionResult {
     let list = a.list(0)?;
     let mut order: Vec<usize> = (0..list.items.len()).collect();
-    order.sort_by(|x, y| list.items[*x].order(&list.items[*y]).then(x.cmp(y)));
+    order.sort_by(|x, y| list.items[*x].total_cmp(&list.items[*y]).then(x.cmp(y)));
     order.dedup_by(|later, first| list.items[*later].equals(&list.items[*first]));
     order.sort_unstable();
-    Ok(Value::list(ListKind::List, order.into_iter().map(|at| list.items[at].clone()).collect()))
+    Ok(Value::list(ListKind::List, order.into_iter().map(|index| list.items[index].clone()).collect()))
 }
 
 fn element(a: &Arguments<'_>) -> FunctionResult {
@@ -108,16 +108,16 @@ fn element(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn flatten(a: &Arguments<'_>) -> FunctionResult {
-    fn into(items: &[Value], out: &mut Vec<Value>) {
+    fn flatten_into(items: &[Value], out: &mut Vec<Value>) {
         for item in items {
             match item.as_list() {
-                Some(list) => into(&list.items, out),
+                Some(list) => flatten_into(&list.items, out),
                 None => out.push(item.clone()),
             }
         }
     }
     let mut out = Vec::new();
-    into(&a.list(0)?.items, &mut out);
+    flatten_into(&a.list(0)?.items, &mut out);
     Ok(Value::tuple(out))
 }
 
@@ -128,7 +128,7 @@ fn index(a: &Arguments<'_>) -> FunctionResult {
 }
 
 /// Returns the list kind for the keys or values of a map.
-fn kind_of_parts(map: MapKind) -> ListKind {
+fn list_kind_for(map: MapKind) -> ListKind {
     match map {
         MapKind::Object => ListKind::Tuple,
         MapKind::Map => ListKind::List,
@@ -137,12 +137,12 @@ fn kind_of_parts(map: MapKind) -> ListKind {
 
 fn keys(a: &Arguments<'_>) -> FunctionResult {
     let map = a.map(0)?;
-    Ok(Value::list(kind_of_parts(map.kind), map.items.keys().map(Value::text).collect()))
+    Ok(Value::list(list_kind_for(map.kind), map.items.keys().map(Value::text).collect()))
 }
 
 fn values(a: &Arguments<'_>) -> FunctionResult {
     let map = a.map(0)?;
-    Ok(Value::list(kind_of_parts(map.kind), map.items.values().cloned().collect()))
+    Ok(Value::list(list_kind_for(map.kind), map.items.values().cloned().collect()))
 }
 
 fn length(a: &Arguments<'_>) -> FunctionResult {
@@ -170,7 +170,7 @@ fn lookup(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn merge(a: &Arguments<'_>) -> FunctionResult {
-    let mut all = BTreeMap::new();
+    let mut merged = BTreeMap::new();
     let mut kind = MapKind::Map;
     for index in 0..a.len() {
         if a.value(index).is_null() {
@@ -180,9 +180,9 @@ fn merge(a: &Arguments<'_>) -> FunctionResult {
         if map.kind == MapKind::Object {
             kind = MapKind::Object;
         }
-        all.extend(map.items.iter().map(|(key, value)| (Arc::clone(key), value.clone())));
+        merged.extend(map.items.iter().map(|(key, value)| (Arc::clone(key), value.clone())));
     }
-    Ok(Value::map(kind, all))
+    Ok(Value::map(kind, merged))
 }
 
 /// Nomad's limit on the result of `range`.
@@ -212,41 +212,41 @@ fn range(a: &Arguments<'_>) -> FunctionResult {
         let (sign, order) = if descending { ("negative", "less") } else { ("positive", "greater") };
         return Err(FunctionError::Call(format!("with a {sign} step the end must be {order} than the start")));
     }
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     let mut current = start;
     while if descending { current > end } else { current < end } {
-        if all.len() >= MAX_RANGE_ITEMS {
+        if items.len() >= MAX_RANGE_ITEMS {
             return Err(FunctionError::Call(format!("a range may have {MAX_RANGE_ITEMS} values")));
         }
         let next = current.add(&step).ok_or("the numbers are too large")?;
-        a.spend(next.cost())?;
-        all.push(Value::Number(current));
+        a.charge(next.cost())?;
+        items.push(Value::Number(current));
         current = next;
     }
-    Ok(Value::list(ListKind::List, all))
+    Ok(Value::list(ListKind::List, items))
 }
 
-fn set(a: &Arguments<'_>, index: usize) -> Result<Value, FunctionError> {
+fn set_argument(a: &Arguments<'_>, index: usize) -> Result<Value, FunctionError> {
     Ok(Value::list(ListKind::Set, a.list(index)?.items.clone()))
 }
 
 fn setunion(a: &Arguments<'_>) -> FunctionResult {
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     for index in 0..a.len() {
-        all.extend(a.list(index)?.items.iter().cloned());
+        items.extend(a.list(index)?.items.iter().cloned());
     }
-    unify(&mut all);
-    Ok(Value::list(ListKind::Set, all))
+    unify_types(&mut items);
+    Ok(Value::list(ListKind::Set, items))
 }
 
 fn setintersection(a: &Arguments<'_>) -> FunctionResult {
-    let mut kept = a.list(0)?.items.clone();
+    let mut common = a.list(0)?.items.clone();
     for index in 1..a.len() {
-        let other = set(a, index)?;
+        let other = set_argument(a, index)?;
         let sorted = other.as_list().map(|list| &*list.items).unwrap_or_default();
-        kept.retain(|item| sorted.binary_search_by(|probe| probe.order(item)).is_ok());
+        common.retain(|item| sorted.binary_search_by(|probe| probe.total_cmp(item)).is_ok());
     }
-    Ok(Value::list(ListKind::Set, kept))
+    Ok(Value::list(ListKind::Set, common))
 }
 
 fn setproduct(a: &Arguments<'_>) -> FunctionResult {
@@ -260,7 +260,7 @@ fn setproduct(a: &Arguments<'_>) -> FunctionResult {
         total = total.saturating_mul(list.items.len() as u64);
         has_set |= list.kind == ListKind::Set;
     }
-    a.spend(total.saturating_mul(32 + 32 * a.len() as u64))?;
+    a.charge(total.saturating_mul(32 + 32 * a.len() as u64))?;
     let mut rows: Vec<Vec<Value>> = vec![Vec::new()];
     for index in 0..a.len() {
         let list = a.list(index)?;
@@ -296,13 +296,13 @@ fn slice(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn sort(a: &Arguments<'_>) -> FunctionResult {
-    let mut texts = a.texts(0)?;
-    texts.sort();
-    Ok(texts_to_list(texts))
+    let mut strings = a.text_list(0)?;
+    strings.sort();
+    Ok(list_of_texts(strings))
 }
 
 fn zipmap(a: &Arguments<'_>) -> FunctionResult {
-    let (keys, values) = (a.texts(0)?, a.list(1)?);
+    let (keys, values) = (a.text_list(0)?, a.list(1)?);
     if keys.len() != values.items.len() {
         return Err(FunctionError::Call(format!(
             "the number of keys ({}) differs from the number of values ({})",

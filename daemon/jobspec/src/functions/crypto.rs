@@ -17,7 +17,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "sha1", parameters: &["str"], run: hash::<Sha1> },
     Function { name: "sha256", parameters: &["str"], run: hash::<Sha256> },
     Function { name: "sha512", parameters: &["str"], run: hash::<Sha512> },
-    Function { name: "uuidv4", parameters: &[], run: |a| Ok(Value::text(uuid(random(a), 4))) },
+    Function { name: "uuidv4", parameters: &[], run: |a| Ok(Value::text(format_uuid(random_bytes(a), 4))) },
     Function { name: "uuidv5", parameters: &["namespace", "name"], run: uuidv5 },
 ];
 
@@ -30,7 +30,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Returns sixteen bytes that are unpredictable without the seed.
-fn random(a: &Arguments<'_>) -> [u8; 16] {
+fn random_bytes(a: &Arguments<'_>) -> [u8; 16] {
     let mut digest = Sha256::new();
     digest.update(b"nomadd-jobspec");
     digest.update(a.host.seed.to_le_bytes());
@@ -41,7 +41,7 @@ fn random(a: &Arguments<'_>) -> [u8; 16] {
     bytes
 }
 
-fn uuid(mut bytes: [u8; 16], version: u8) -> String {
+fn format_uuid(mut bytes: [u8; 16], version: u8) -> String {
     bytes[6] = (bytes[6] & 0x0f) | (version << 4);
     bytes[8] = (bytes[8] & 0x3f) | 0x80;
     let text = hex(&bytes);
@@ -69,7 +69,7 @@ fn uuidv5(a: &Arguments<'_>) -> FunctionResult {
     digest.update(name.as_bytes());
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest.finalize()[..16]);
-    Ok(Value::text(uuid(bytes, 5)))
+    Ok(Value::text(format_uuid(bytes, 5)))
 }
 
 fn parse_uuid(text: &str) -> Option<[u8; 16]> {
@@ -78,8 +78,8 @@ fn parse_uuid(text: &str) -> Option<[u8; 16]> {
         return None;
     }
     let mut bytes = [0; 16];
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).ok()?;
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&digits[2 * index..2 * index + 2], 16).ok()?;
     }
     Some(bytes)
 }
@@ -91,8 +91,8 @@ fn bcrypt(a: &Arguments<'_>) -> FunctionResult {
         return Err(FunctionError::Argument(1, format!("the cost is {cost}, but must be between 4 and 31")));
     };
     // A cost of 10 takes about 50 ms. The budget rejects costs that would take minutes.
-    a.spend(1 << (cost + 14).min(63))?;
-    let parts = bcrypt::hash_with_salt(text.as_bytes(), cost, random(a))
+    a.charge(1 << (cost + 14).min(63))?;
+    let parts = bcrypt::hash_with_salt(text.as_bytes(), cost, random_bytes(a))
         .map_err(|error| FunctionError::Call(error.to_string()))?;
     Ok(Value::text(parts.format_for_version(bcrypt::Version::TwoA)))
 }
@@ -102,54 +102,55 @@ fn rsadecrypt(a: &Arguments<'_>) -> FunctionResult {
     let ciphertext = STANDARD
         .decode(a.text(0)?.as_bytes())
         .map_err(|_| FunctionError::Argument(0, "ciphertext must be base64".to_owned()))?;
-    let (modulus, exponent) = private_key(&a.text(1)?).ok_or_else(|| {
+    let (modulus, exponent) = parse_private_key(&a.text(1)?).ok_or_else(|| {
         FunctionError::Argument(1, "failed to parse key: an RSA private key in PEM form is required".to_owned())
     })?;
-    let bytes = modulus.bits().div_ceil(8) as usize;
-    if !(64..=1024).contains(&bytes) {
+    let key_len = modulus.bits().div_ceil(8) as usize;
+    if !(64..=1024).contains(&key_len) {
         return Err(FunctionError::Argument(1, "an RSA key may have 512 to 8192 bits".to_owned()));
     }
-    a.spend((bytes * bytes * bytes / 64) as u64)?;
-    let failed = || FunctionError::Call("failed to decrypt: the ciphertext was not made for this key".to_owned());
+    a.charge((key_len * key_len * key_len / 64) as u64)?;
+    let decrypt_error =
+        || FunctionError::Call("failed to decrypt: the ciphertext was not made for this key".to_owned());
     let number = BigUint::from_bytes_be(&ciphertext);
-    if ciphertext.len() != bytes || number >= modulus {
-        return Err(failed());
+    if ciphertext.len() != key_len || number >= modulus {
+        return Err(decrypt_error());
     }
-    let plain = number.modpow(&exponent, &modulus).to_bytes_be();
+    let plaintext = number.modpow(&exponent, &modulus).to_bytes_be();
     // 00 02, at least eight bytes that are not zero, 00, the message; the leading zero is lost in the number.
-    let end = plain.iter().position(|byte| *byte == 0).filter(|end| *end >= 9).ok_or_else(failed)?;
-    if plain.len() != bytes - 1 || plain[0] != 2 {
-        return Err(failed());
+    let end = plaintext.iter().position(|byte| *byte == 0).filter(|end| *end >= 9).ok_or_else(decrypt_error)?;
+    if plaintext.len() != key_len - 1 || plaintext[0] != 2 {
+        return Err(decrypt_error());
     }
-    String::from_utf8(plain[end + 1..].to_vec())
+    String::from_utf8(plaintext[end + 1..].to_vec())
         .map(Value::text)
         .map_err(|_| "the decrypted text is not valid UTF-8".into())
 }
 
 /// Returns the modulus and private exponent of a PKCS #1 or PKCS #8 key.
-fn private_key(pem: &str) -> Option<(BigUint, BigUint)> {
-    let begin = pem.find("-----BEGIN ")?;
-    let body = &pem[begin..];
+fn parse_private_key(pem: &str) -> Option<(BigUint, BigUint)> {
+    let start = pem.find("-----BEGIN ")?;
+    let body = &pem[start..];
     let body = &body[body[11..].find("-----")? + 16..];
     let body: String = body[..body.find("-----END")?].split_whitespace().collect();
     let der = STANDARD.decode(body).ok()?;
-    let (0x30, mut key, _) = der_element(&der)? else { return None };
-    let (0x02, _, rest) = der_element(key)? else { return None };
-    if let (0x30, _, rest) = der_element(rest)? {
+    let (0x30, mut key, _) = split_der_element(&der)? else { return None };
+    let (0x02, _, rest) = split_der_element(key)? else { return None };
+    if let (0x30, _, rest) = split_der_element(rest)? {
         // PKCS #8: the algorithm, then an octet string that holds the PKCS #1 key.
-        let (0x04, inner, _) = der_element(rest)? else { return None };
-        let (0x30, inner, _) = der_element(inner)? else { return None };
+        let (0x04, inner, _) = split_der_element(rest)? else { return None };
+        let (0x30, inner, _) = split_der_element(inner)? else { return None };
         key = inner;
     }
-    let (_, _, rest) = der_element(key)?;
-    let (0x02, modulus, rest) = der_element(rest)? else { return None };
-    let (0x02, _, rest) = der_element(rest)? else { return None };
-    let (0x02, exponent, _) = der_element(rest)? else { return None };
+    let (_, _, rest) = split_der_element(key)?;
+    let (0x02, modulus, rest) = split_der_element(rest)? else { return None };
+    let (0x02, _, rest) = split_der_element(rest)? else { return None };
+    let (0x02, exponent, _) = split_der_element(rest)? else { return None };
     Some((BigUint::from_bytes_be(modulus), BigUint::from_bytes_be(exponent)))
 }
 
 /// Splits off one DER element, and returns its tag, its content and the remaining bytes.
-fn der_element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+fn split_der_element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = der.split_first()?;
     let (&first, mut rest) = rest.split_first()?;
     let mut length = usize::from(first);

@@ -20,7 +20,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     },
     Function { name: "csvdecode", parameters: &["str"], run: csvdecode },
     Function { name: "jsondecode", parameters: &["str"], run: jsondecode },
-    Function { name: "jsonencode", parameters: &["val"], run: |a| Ok(Value::text(to_json_text(a.value(0)))) },
+    Function { name: "jsonencode", parameters: &["val"], run: |a| Ok(Value::text(to_json_string(a.value(0)))) },
     Function { name: "urlencode", parameters: &["str"], run: urlencode },
     Function { name: "yamldecode", parameters: &["src"], run: |a| yaml::decode(a, &a.text(0)?) },
     Function { name: "yamlencode", parameters: &["value"], run: |a| Ok(Value::text(yaml::encode(a.value(0)))) },
@@ -36,15 +36,15 @@ fn base64decode(a: &Arguments<'_>) -> FunctionResult {
 fn jsondecode(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
     // A decoded value takes much more memory than the two bytes that may encode it.
-    let values = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
-    a.spend(128 * values as u64)?;
-    let node = json::read(&text)
+    let value_count = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
+    a.charge(128 * value_count as u64)?;
+    let node = json::parse(&text)
         .map_err(|problem| FunctionError::Argument(0, problem.detail.trim_end_matches('.').to_owned()))?;
     Ok(node.to_value())
 }
 
 /// Encodes compact JSON with sorted keys. `<`, `>` and `&` are escaped as in Go.
-pub(crate) fn to_json_text(value: &Value) -> String {
+pub(crate) fn to_json_string(value: &Value) -> String {
     let mut out = String::new();
     write_json(value, &mut out);
     out
@@ -57,7 +57,7 @@ fn write_json(value: &Value, out: &mut String) {
         Value::Number(number) => {
             let _ = write!(out, "{number}");
         }
-        Value::Text(text) => write_json_text(text, out),
+        Value::Text(text) => write_json_string(text, out),
         Value::List(list) => {
             out.push('[');
             for (index, item) in list.items.iter().enumerate() {
@@ -74,7 +74,7 @@ fn write_json(value: &Value, out: &mut String) {
                 if index > 0 {
                     out.push(',');
                 }
-                write_json_text(key, out);
+                write_json_string(key, out);
                 out.push(':');
                 write_json(item, out);
             }
@@ -83,7 +83,7 @@ fn write_json(value: &Value, out: &mut String) {
     }
 }
 
-fn write_json_text(text: &str, out: &mut String) {
+fn write_json_string(text: &str, out: &mut String) {
     out.push('"');
     for c in text.chars() {
         match c {
@@ -103,18 +103,18 @@ fn write_json_text(text: &str, out: &mut String) {
 
 fn csvdecode(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
-    let fail = |error: csv::Error| FunctionError::Argument(0, error.to_string());
+    let csv_error = |error: csv::Error| FunctionError::Argument(0, error.to_string());
     let mut reader = csv::ReaderBuilder::new().has_headers(true).from_reader(text.as_bytes());
-    let headers = reader.headers().map_err(fail)?.clone();
+    let headers = reader.headers().map_err(csv_error)?.clone();
     let names: Vec<Arc<str>> = headers.iter().map(Arc::from).collect();
-    let mut known = BTreeSet::new();
-    if let Some(duplicate) = names.iter().find(|name| !known.insert(*name)) {
+    let mut seen = BTreeSet::new();
+    if let Some(duplicate) = names.iter().find(|name| !seen.insert(*name)) {
         return Err(FunctionError::Argument(0, format!("duplicate column name {duplicate:?}")));
     }
     let mut rows = Vec::new();
     for record in reader.records() {
-        let record = record.map_err(fail)?;
-        a.spend(64 * names.len() as u64)?;
+        let record = record.map_err(csv_error)?;
+        a.charge(64 * names.len() as u64)?;
         let row: BTreeMap<_, _> = names.iter().cloned().zip(record.iter().map(Value::text)).collect();
         rows.push(Value::object(row));
     }

@@ -13,13 +13,13 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     Function { name: "basename", parameters: &["path"], run: basename },
     Function { name: "dirname", parameters: &["path"], run: dirname },
     Function { name: "file", parameters: &["path"], run: file },
-    Function { name: "filebase64", parameters: &["path"], run: |a| Ok(Value::text(STANDARD.encode(read(a)?))) },
+    Function { name: "filebase64", parameters: &["path"], run: |a| Ok(Value::text(STANDARD.encode(read_file(a)?))) },
     Function { name: "fileexists", parameters: &["path"], run: fileexists },
     Function { name: "fileset", parameters: &["path", "pattern"], run: fileset },
     Function { name: "pathexpand", parameters: &["path"], run: pathexpand },
 ];
 
-fn files<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
+fn file_access<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
     a.host.files.ok_or_else(|| {
         "filesystem functions are disabled where the server reads the job; parse it with nomadctl".into()
     })
@@ -30,36 +30,36 @@ fn expand_home(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
     let Some(rest) = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
         return Ok(path.to_owned());
     };
-    let home = files(a)?.home().ok_or("the home directory is unknown")?;
+    let home = file_access(a)?.home_dir().ok_or("the home directory is unknown")?;
     Ok(format!("{}{rest}", home.trim_end_matches('/')))
 }
 
 /// Makes a path absolute.
-fn absolute(files: &dyn Files, path: &str) -> String {
-    if path.starts_with('/') { clean(path) } else { clean(&format!("{}/{path}", files.current())) }
+fn to_absolute(files: &dyn Files, path: &str) -> String {
+    if path.starts_with('/') { clean_path(path) } else { clean_path(&format!("{}/{path}", files.current_dir())) }
 }
 
 fn read_error(files: &dyn Files, path: &str, error: FileError) -> FunctionError {
-    let path = absolute(files, path);
+    let path = to_absolute(files, path);
     match error {
         FileError::NotFound => FunctionError::Call(format!("no file exists at {path}")),
         FileError::Failed(reason) => FunctionError::Call(format!("failed to read {path}: {reason}")),
     }
 }
 
-fn read(a: &Arguments<'_>) -> Result<Vec<u8>, FunctionError> {
+fn read_file(a: &Arguments<'_>) -> Result<Vec<u8>, FunctionError> {
     let path = expand_home(a, &a.text(0)?)?;
-    let files = files(a)?;
+    let files = file_access(a)?;
     let bytes = files.read(&path).map_err(|error| read_error(files, &path, error))?;
     if bytes.len() as u64 > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("{path} is larger than {} MiB", SIZE_LIMIT >> 20)));
     }
-    a.spend(bytes.len() as u64)?;
+    a.charge(bytes.len() as u64)?;
     Ok(bytes)
 }
 
 fn file(a: &Arguments<'_>) -> FunctionResult {
-    let bytes = read(a)?;
+    let bytes = read_file(a)?;
     nomadd_text::decode_verbatim(&bytes)
         .map(Value::text)
         .map_err(|error| format!("{}: {error}, or use filebase64", a.text(0).unwrap_or_default()).into())
@@ -67,7 +67,7 @@ fn file(a: &Arguments<'_>) -> FunctionResult {
 
 fn fileexists(a: &Arguments<'_>) -> FunctionResult {
     let path = expand_home(a, &a.text(0)?)?;
-    let files = files(a)?;
+    let files = file_access(a)?;
     match files.exists(&path) {
         Ok(exists) => Ok(Value::Bool(exists)),
         Err(FileError::NotFound) => Ok(Value::Bool(false)),
@@ -76,17 +76,17 @@ fn fileexists(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn pathexpand(a: &Arguments<'_>) -> FunctionResult {
-    files(a)?;
+    file_access(a)?;
     Ok(Value::text(expand_home(a, &a.text(0)?)?))
 }
 
 fn abspath(a: &Arguments<'_>) -> FunctionResult {
     let path = a.text(0)?;
-    Ok(Value::text(absolute(files(a)?, &path)))
+    Ok(Value::text(to_absolute(file_access(a)?, &path)))
 }
 
 fn basename(a: &Arguments<'_>) -> FunctionResult {
-    files(a)?;
+    file_access(a)?;
     let path = a.text(0)?;
     let trimmed = path.trim_end_matches('/');
     Ok(Value::text(match (path.is_empty(), trimmed) {
@@ -97,17 +97,17 @@ fn basename(a: &Arguments<'_>) -> FunctionResult {
 }
 
 fn dirname(a: &Arguments<'_>) -> FunctionResult {
-    files(a)?;
+    file_access(a)?;
     let path = a.text(0)?;
     Ok(Value::text(match path.rsplit_once('/') {
-        Some((dir, _)) => clean(if dir.is_empty() { "/" } else { dir }),
+        Some((dir, _)) => clean_path(if dir.is_empty() { "/" } else { dir }),
         None => ".".to_owned(),
     }))
 }
 
 /// Removes empty, `.` and `..` components lexically.
-fn clean(path: &str) -> String {
-    let rooted = path.starts_with('/');
+fn clean_path(path: &str) -> String {
+    let is_absolute = path.starts_with('/');
     let mut components: Vec<&str> = Vec::new();
     for component in path.split('/') {
         match component {
@@ -115,11 +115,11 @@ fn clean(path: &str) -> String {
             ".." if components.last().is_some_and(|last| *last != "..") => {
                 components.pop();
             }
-            ".." if rooted => {}
+            ".." if is_absolute => {}
             component => components.push(component),
         }
     }
-    match (rooted, components.is_empty()) {
+    match (is_absolute, components.is_empty()) {
         (true, _) => format!("/{}", components.join("/")),
         (false, true) => ".".to_owned(),
         (false, false) => components.join("/"),
@@ -128,20 +128,20 @@ fn clean(path: &str) -> String {
 
 fn fileset(a: &Arguments<'_>) -> FunctionResult {
     let (dir, pattern) = (expand_home(a, &a.text(0)?)?, a.text(1)?);
-    let regex =
-        glob(&pattern).ok_or_else(|| FunctionError::Argument(1, format!("failed to glob pattern {pattern:?}")))?;
-    let files = files(a)?;
-    let all = files.list(&dir).map_err(|error| read_error(files, &dir, error))?;
-    a.spend(64 * all.len() as u64)?;
+    let regex = compile_glob(&pattern)
+        .ok_or_else(|| FunctionError::Argument(1, format!("failed to glob pattern {pattern:?}")))?;
+    let files = file_access(a)?;
+    let paths = files.list(&dir).map_err(|error| read_error(files, &dir, error))?;
+    a.charge(64 * paths.len() as u64)?;
     // macOS adds a binary `._NAME` file for every file in an archive. These match only if the pattern contains `._`.
     let is_metadata =
         |path: &str| !pattern.contains("._") && path.rsplit('/').next().is_some_and(|name| name.starts_with("._"));
-    let found = all.into_iter().filter(|path| regex.is_match(path) && !is_metadata(path)).map(Value::text);
+    let found = paths.into_iter().filter(|path| regex.is_match(path) && !is_metadata(path)).map(Value::text);
     Ok(Value::list(ListKind::Set, found.collect()))
 }
 
 /// Compiles a glob: `*` and `?` within a path component, `**` across components, `[…]` and `{a,b}`.
-fn glob(pattern: &str) -> Option<Regex> {
+fn compile_glob(pattern: &str) -> Option<Regex> {
     if pattern.len() > 1_024 {
         return None;
     }

@@ -34,13 +34,17 @@ fn formatlist(a: &Arguments<'_>) -> FunctionResult {
     let template = a.text(0)?;
     let arguments = a.values.get(1..).unwrap_or_default();
     let lengths =
-        arguments.iter().enumerate().filter_map(|(at, value)| value.as_list().map(|list| (at, list.items.len())));
+        arguments.iter().enumerate().filter_map(|(index, value)| value.as_list().map(|list| (index, list.items.len())));
     let lengths: Vec<(usize, usize)> = lengths.collect();
     let length = lengths.first().map_or(1, |(_, length)| *length);
-    if let Some((at, other)) = lengths.iter().find(|(_, other)| *other != length) {
+    if let Some((index, other_length)) = lengths.iter().find(|(_, other_length)| *other_length != length) {
         return Err(FunctionError::Argument(
-            at + 1,
-            format!("argument {} has {other} elements, but argument {} has {length}", at + 1, lengths[0].0 + 1),
+            index + 1,
+            format!(
+                "argument {} has {other_length} elements, but argument {} has {length}",
+                index + 1,
+                lengths[0].0 + 1
+            ),
         ));
     }
     let rows = (0..length).map(|row| {
@@ -48,7 +52,7 @@ fn formatlist(a: &Arguments<'_>) -> FunctionResult {
             .iter()
             .map(|value| value.as_list().map_or_else(|| value.clone(), |list| list.items[row].clone()))
             .collect();
-        a.spend(64 * values.len() as u64)?;
+        a.charge(64 * values.len() as u64)?;
         Ok(Value::text(format(a, &template, &values)?))
     });
     Ok(Value::list(ListKind::List, rows.collect::<Result<_, FunctionError>>()?))
@@ -57,7 +61,7 @@ fn formatlist(a: &Arguments<'_>) -> FunctionResult {
 fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String, FunctionError> {
     let mut out = String::new();
     let mut chars = template.char_indices().peekable();
-    let mut next = 0;
+    let mut next_argument = 0;
     let mut highest_used = 0;
     let mut has_explicit_index = false;
     while let Some((start, c)) = chars.next() {
@@ -104,7 +108,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                             _ => return Err(unsupported()),
                         }
                     }
-                    next = number.checked_sub(1).ok_or_else(unsupported)?;
+                    next_argument = number.checked_sub(1).ok_or_else(unsupported)?;
                     has_explicit_index = true;
                 }
                 '*' => return Err(FunctionError::Argument(0, "a width of * is not supported".to_owned())),
@@ -118,7 +122,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
             out.push('%');
             continue;
         }
-        let Some(value) = values.get(next) else {
+        let Some(value) = values.get(next_argument) else {
             return Err(FunctionError::Argument(
                 0,
                 format!(
@@ -128,10 +132,10 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                 ),
             ));
         };
-        next += 1;
-        highest_used = highest_used.max(next);
+        next_argument += 1;
+        highest_used = highest_used.max(next_argument);
         let text = format_value(&verb, letter, value).map_err(|message| match message {
-            Some(message) => FunctionError::Argument(next, message),
+            Some(message) => FunctionError::Argument(next_argument, message),
             None => unsupported(),
         })?;
         reserve_result(a, text.len() as u64)?;
@@ -152,18 +156,18 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
     Ok(out)
 }
 
-fn pad(verb: &Verb, text: &str, number: bool, out: &mut String) {
-    let missing = verb.width.unwrap_or(0).saturating_sub(text.chars().count());
+fn pad(verb: &Verb, text: &str, is_number: bool, out: &mut String) {
+    let padding = verb.width.unwrap_or(0).saturating_sub(text.chars().count());
     if verb.minus {
         out.push_str(text);
-        out.push_str(&" ".repeat(missing));
-    } else if verb.zero && number {
+        out.push_str(&" ".repeat(padding));
+    } else if verb.zero && is_number {
         let (sign, digits) = text.split_at(usize::from(text.starts_with(['-', '+', ' '])));
         out.push_str(sign);
-        out.push_str(&"0".repeat(missing));
+        out.push_str(&"0".repeat(padding));
         out.push_str(digits);
     } else {
-        out.push_str(&if verb.zero { "0" } else { " " }.repeat(missing));
+        out.push_str(&if verb.zero { "0" } else { " " }.repeat(padding));
         out.push_str(text);
     }
 }
@@ -188,17 +192,17 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
         _ => text,
     };
     match letter {
-        'v' if verb.sharp => Ok(encoding::to_json_text(value)),
+        'v' if verb.sharp => Ok(encoding::to_json_string(value)),
         'v' => Ok(match value {
             Value::Null => "null".to_owned(),
             Value::Text(text) => text.to_string(),
             Value::Number(number) => sign(format_general(number, verb.precision)),
             Value::Bool(bool) => bool.to_string(),
-            other => encoding::to_json_text(other),
+            other => encoding::to_json_string(other),
         }),
         't' => value.to_bool().map(|bool| bool.to_string()).ok_or_else(|| Some("a bool is required".to_owned())),
         's' => Ok(truncate(&text()?)),
-        'q' => Ok(quoted(&truncate(&text()?))),
+        'q' => Ok(quote(&truncate(&text()?))),
         'd' | 'b' | 'o' | 'x' | 'X' => {
             if let ('x' | 'X', Value::Text(text)) = (letter, value)
                 && value.to_number().is_none()
@@ -227,7 +231,7 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
         }
         'f' | 'F' => Ok(sign(number()?.to_fixed(verb.precision.unwrap_or(6)))),
         'e' | 'E' => {
-            let text = exponent(number()?.to_f64(), verb.precision.unwrap_or(6));
+            let text = format_scientific(number()?.to_f64(), verb.precision.unwrap_or(6));
             Ok(sign(if letter == 'E' { text.to_uppercase() } else { text }))
         }
         'g' | 'G' => Ok(sign(format_general(&number()?, verb.precision))),
@@ -236,7 +240,7 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
 }
 
 /// Formats a number like `1.500000e+03`, with at least two digits of exponent.
-fn exponent(number: f64, precision: usize) -> String {
+fn format_scientific(number: f64, precision: usize) -> String {
     let text = format!("{number:.precision$e}");
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let (sign, digits) = exponent.strip_prefix('-').map_or(('+', exponent), |digits| ('-', digits));
@@ -251,13 +255,13 @@ fn format_general(number: &Number, precision: Option<usize>) -> String {
         None if !(-4.0..21.0).contains(&magnitude) => {
             let text = format!("{float:e}");
             let digits = text.split('e').next().unwrap_or_default().trim_start_matches('-').len().saturating_sub(2);
-            exponent(float, digits)
+            format_scientific(float, digits)
         }
         None => number.to_string(),
         Some(precision) => {
             let precision = precision.max(1);
             if magnitude < -4.0 || magnitude >= precision as f64 {
-                exponent(float, precision - 1)
+                format_scientific(float, precision - 1)
             } else {
                 let text = number.to_fixed((precision as i64 - 1 - magnitude as i64).max(0) as usize);
                 if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
@@ -266,6 +270,6 @@ fn format_general(number: &Number, precision: Option<usize>) -> String {
     }
 }
 
-fn quoted(text: &str) -> String {
-    encoding::to_json_text(&Value::text(text)).replace("\\u003c", "<").replace("\\u003e", ">").replace("\\u0026", "&")
+fn quote(text: &str) -> String {
+    encoding::to_json_string(&Value::text(text)).replace("\\u003c", "<").replace("\\u003e", ">").replace("\\u0026", "&")
 }

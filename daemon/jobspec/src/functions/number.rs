@@ -11,14 +11,14 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "ceil", parameters: &["num"], run: |a| Ok(Value::Number(a.number(0)?.ceil())) },
     Function { name: "floor", parameters: &["num"], run: |a| Ok(Value::Number(a.number(0)?.floor())) },
     Function { name: "log", parameters: &["num", "base"], run: log },
-    Function { name: "max", parameters: &["numbers..."], run: |a| extreme(a, |new, best| new > best) },
-    Function { name: "min", parameters: &["numbers..."], run: |a| extreme(a, |new, best| new < best) },
+    Function { name: "max", parameters: &["numbers..."], run: |a| extremum(a, |new, best| new > best) },
+    Function { name: "min", parameters: &["numbers..."], run: |a| extremum(a, |new, best| new < best) },
     Function { name: "parseint", parameters: &["number", "base"], run: parseint },
     Function { name: "pow", parameters: &["num", "power"], run: pow },
     Function { name: "signum", parameters: &["num"], run: signum },
 ];
 
-fn extreme(a: &Arguments<'_>, is_better: fn(&Number, &Number) -> bool) -> FunctionResult {
+fn extremum(a: &Arguments<'_>, is_better: fn(&Number, &Number) -> bool) -> FunctionResult {
     let mut best = None;
     for index in 0..a.len() {
         let number = a.number(index)?;
@@ -29,19 +29,19 @@ fn extreme(a: &Arguments<'_>, is_better: fn(&Number, &Number) -> bool) -> Functi
     best.map(Value::Number).ok_or_else(|| "must pass at least one number".into())
 }
 
-fn finite(number: f64, what: &str) -> FunctionResult {
+fn require_finite(number: f64, description: &str) -> FunctionResult {
     Number::from_f64(number)
         .map(Value::Number)
-        .ok_or_else(|| FunctionError::Call(format!("{what} is not a finite number")))
+        .ok_or_else(|| FunctionError::Call(format!("{description} is not a finite number")))
 }
 
 fn log(a: &Arguments<'_>) -> FunctionResult {
     let (number, base) = (a.number(0)?.to_f64(), a.number(1)?.to_f64());
-    finite(number.ln() / base.ln(), "the logarithm")
+    require_finite(number.ln() / base.ln(), "the logarithm")
 }
 
 fn pow(a: &Arguments<'_>) -> FunctionResult {
-    finite(a.number(0)?.to_f64().powf(a.number(1)?.to_f64()), "the power")
+    require_finite(a.number(0)?.to_f64().powf(a.number(1)?.to_f64()), "the power")
 }
 
 fn signum(a: &Arguments<'_>) -> FunctionResult {

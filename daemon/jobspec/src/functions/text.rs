@@ -3,7 +3,7 @@
 use regex::RegexBuilder;
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use super::{Arguments, Function, FunctionError, FunctionResult, texts_to_list};
+use super::{Arguments, Function, FunctionError, FunctionResult, list_of_texts};
 use crate::number::Number;
 use crate::value::{SIZE_LIMIT, Value};
 
@@ -40,7 +40,7 @@ pub(super) fn reserve_result(a: &Arguments<'_>, bytes: u64) -> Result<(), Functi
     if bytes > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
     }
-    a.spend(bytes)
+    a.charge(bytes)
 }
 
 fn indent(a: &Arguments<'_>) -> FunctionResult {
@@ -59,13 +59,13 @@ fn join(a: &Arguments<'_>) -> FunctionResult {
     if a.len() < 2 {
         return Err("at least one list is required".into());
     }
-    let mut texts = Vec::new();
+    let mut strings = Vec::new();
     for index in 1..a.len() {
-        texts.extend(a.texts(index)?);
+        strings.extend(a.text_list(index)?);
     }
-    let size = texts.iter().fold(0, |sum, text| sum + (text.len() + separator.len()) as u64);
+    let size = strings.iter().fold(0, |sum, text| sum + (text.len() + separator.len()) as u64);
     reserve_result(a, size)?;
-    Ok(Value::text(texts.join(&separator)))
+    Ok(Value::text(strings.join(&separator)))
 }
 
 fn replace(a: &Arguments<'_>) -> FunctionResult {
@@ -81,7 +81,7 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
         return Err(FunctionError::Argument(1, "a regular expression may have 4096 bytes".to_owned()));
     }
     // Even a short pattern may be slow to compile.
-    a.spend(1 << 16)?;
+    a.charge(1 << 16)?;
     let regex = RegexBuilder::new(&pattern).size_limit(1 << 20).dfa_size_limit(1 << 20).nest_limit(50).build();
     let regex = regex.map_err(|error| {
         let text = error.to_string();
@@ -90,16 +90,16 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
     })?;
     // Matching costs about pattern length times text length. Each match can capture every group, at most the whole
     // text.
-    a.spend((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
+    a.charge((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
     let mut out = String::new();
     let mut copied_to = 0;
-    for found in regex.captures_iter(&text) {
-        let Some(whole) = found.get(0) else { continue };
-        out.push_str(&text[copied_to..whole.start()]);
-        found.expand(&to, &mut out);
-        copied_to = whole.end();
+    for captures in regex.captures_iter(&text) {
+        let Some(full_match) = captures.get(0) else { continue };
+        out.push_str(&text[copied_to..full_match.start()]);
+        captures.expand(&to, &mut out);
+        copied_to = full_match.end();
         // Finding the next match may scan all of the remaining text.
-        a.spend((to.len() + 16 + (text.len() - copied_to) / 64) as u64)?;
+        a.charge((to.len() + 16 + (text.len() - copied_to) / 64) as u64)?;
         if out.len() as u64 > SIZE_LIMIT {
             return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
         }
@@ -115,18 +115,18 @@ fn reverse(a: &Arguments<'_>) -> FunctionResult {
 fn split(a: &Arguments<'_>) -> FunctionResult {
     let (separator, text) = (a.text(0)?, a.text(1)?);
     let parts = if separator.is_empty() { text.len() } else { text.matches(&*separator).count() };
-    a.spend(64 * parts as u64)?;
+    a.charge(64 * parts as u64)?;
     if separator.is_empty() {
-        return Ok(texts_to_list(text.chars().map(String::from)));
+        return Ok(list_of_texts(text.chars().map(String::from)));
     }
-    Ok(texts_to_list(text.split(&*separator)))
+    Ok(list_of_texts(text.split(&*separator)))
 }
 
 fn substr(a: &Arguments<'_>) -> FunctionResult {
     let (text, offset, length) = (a.text(0)?, a.integer(1)?, a.integer(2)?);
     let offset = if offset < 0 {
-        let all = text.graphemes(true).count() as i64;
-        (all + offset).max(0)
+        let count = text.graphemes(true).count() as i64;
+        (count + offset).max(0)
     } else {
         offset
     };
@@ -141,20 +141,20 @@ fn title(a: &Arguments<'_>) -> FunctionResult {
     let mut out = String::new();
     let mut in_word = false;
     for c in a.text(0)?.chars() {
-        let letter = c.is_alphanumeric() || c == '_' || c == '\'';
-        if letter && !in_word {
+        let is_letter = c.is_alphanumeric() || c == '_' || c == '\'';
+        if is_letter && !in_word {
             out.extend(c.to_uppercase());
         } else {
             out.push(c);
         }
-        in_word = letter;
+        in_word = is_letter;
     }
     Ok(Value::text(out))
 }
 
 fn trim(a: &Arguments<'_>) -> FunctionResult {
     let (text, cutset) = (a.text(0)?, a.text(1)?);
-    a.spend((text.len() as u64).saturating_mul(cutset.len() as u64) / 16)?;
+    a.charge((text.len() as u64).saturating_mul(cutset.len() as u64) / 16)?;
     Ok(Value::text(text.trim_matches(|c| cutset.contains(c))))
 }
 

@@ -17,12 +17,12 @@ enum OpenCollection {
 }
 
 pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
-    let fail = |message: String| FunctionError::Argument(0, message);
+    let invalid = |message: String| FunctionError::Argument(0, message);
     let mut stack: Vec<OpenCollection> = Vec::new();
     let mut anchors: HashMap<usize, Value> = HashMap::new();
     let mut root = None;
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| fail(format!("not valid YAML: {error}")))?;
+        let (event, span) = event.map_err(|error| invalid(format!("not valid YAML: {error}")))?;
         let line = span.start.line();
         let (value, anchor) = match event {
             Event::SequenceStart(anchor, _) => {
@@ -42,8 +42,8 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
                 let kind = tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.clone());
                 (
                     Some(
-                        scalar(&text, style, kind.as_deref())
-                            .map_err(|message| fail(format!("on line {line}: {message}")))?,
+                        decode_scalar(&text, style, kind.as_deref())
+                            .map_err(|message| invalid(format!("on line {line}: {message}")))?,
                     ),
                     anchor,
                 )
@@ -52,24 +52,24 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
                 let value = anchors.get(&anchor).cloned();
                 (
                     Some(value.ok_or_else(|| {
-                        fail(format!("on line {line}: reference to an undefined or enclosing anchor"))
+                        invalid(format!("on line {line}: reference to an undefined or enclosing anchor"))
                     })?),
                     0,
                 )
             }
             Event::DocumentStart(_) if root.is_some() => {
-                return Err(fail("unexpected extra content after value".to_owned()));
+                return Err(invalid("unexpected extra content after value".to_owned()));
             }
             _ => (None, 0),
         };
         if stack.len() > MAX_DEPTH as usize {
-            return Err(fail(format!("on line {line}: nested more than {MAX_DEPTH} deep")));
+            return Err(invalid(format!("on line {line}: nested more than {MAX_DEPTH} deep")));
         }
         let Some(value) = value else { continue };
         if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
-            return Err(fail(format!("on line {line}: the value is too large")));
+            return Err(invalid(format!("on line {line}: the value is too large")));
         }
-        a.spend(value.size())?;
+        a.charge(value.size())?;
         if anchor != 0 {
             anchors.insert(anchor, value.clone());
         }
@@ -81,12 +81,12 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
                     *key = Some(
                         value
                             .to_text()
-                            .ok_or_else(|| fail(format!("on line {line}: a mapping key must be a string")))?,
+                            .ok_or_else(|| invalid(format!("on line {line}: a mapping key must be a string")))?,
                     )
                 }
                 Some(key) if &*key == "<<" => {
                     let Some(map) = value.as_map() else {
-                        return Err(fail(format!("on line {line}: only a mapping can be merged")));
+                        return Err(invalid(format!("on line {line}: only a mapping can be merged")));
                     };
                     for (key, value) in &map.items {
                         items.entry(Arc::clone(key)).or_insert_with(|| value.clone());
@@ -101,8 +101,8 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
     Ok(root.unwrap_or(Value::Null))
 }
 
-fn scalar(text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Value, String> {
-    let number = || plain_number(text).map(Value::Number);
+fn decode_scalar(text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Value, String> {
+    let number = || parse_plain_number(text).map(Value::Number);
     match tag {
         Some("str") => return Ok(Value::text(text)),
         Some("int" | "float") => return number().ok_or_else(|| format!("cannot parse {text:?} as a number")),
@@ -119,7 +119,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Value, St
     })
 }
 
-fn plain_number(text: &str) -> Option<Number> {
+fn parse_plain_number(text: &str) -> Option<Number> {
     let radix = |digits: &str, radix| i64::from_str_radix(digits, radix).ok().map(Number::from);
     if let Some(digits) = text.strip_prefix("0x") {
         return radix(digits, 16);
@@ -139,51 +139,51 @@ fn plain_number(text: &str) -> Option<Number> {
 /// Encodes in block style, with quoted strings, sorted keys, and literal blocks for multi-line strings.
 pub(super) fn encode(value: &Value) -> String {
     let mut out = String::new();
-    write(value, 0, Placement::Start, &mut out);
+    write(value, 0, Placement::LineStart, &mut out);
     out
 }
 
 /// Where a value is written: at the start of a line, after a dash, or after a key's colon.
 #[derive(Clone, Copy, PartialEq)]
 enum Placement {
-    Start,
-    Dash,
-    Key,
+    LineStart,
+    AfterDash,
+    AfterKey,
 }
 
-fn write(value: &Value, indent: usize, place: Placement, out: &mut String) {
+fn write(value: &Value, indent: usize, placement: Placement, out: &mut String) {
     let pad = |out: &mut String, indent: usize| out.push_str(&" ".repeat(indent));
-    let space = if place == Placement::Start { "" } else { " " };
+    let space = if placement == Placement::LineStart { "" } else { " " };
     match value {
         Value::List(list) if !list.items.is_empty() => {
             // A list starts below its key at the key's indent. Within a list, the first dash follows on the same line.
-            let indent = if place == Placement::Key { indent.saturating_sub(2) } else { indent };
+            let indent = if placement == Placement::AfterKey { indent.saturating_sub(2) } else { indent };
             for (index, item) in list.items.iter().enumerate() {
-                match (index, place) {
-                    (0, Placement::Dash) => out.push(' '),
-                    (0, Placement::Key) => {
+                match (index, placement) {
+                    (0, Placement::AfterDash) => out.push(' '),
+                    (0, Placement::AfterKey) => {
                         out.push('\n');
                         pad(out, indent);
                     }
                     _ => pad(out, indent),
                 }
                 out.push('-');
-                write(item, indent + 2, Placement::Dash, out);
+                write(item, indent + 2, Placement::AfterDash, out);
             }
         }
         Value::Map(map) if !map.items.is_empty() => {
             for (index, (key, item)) in map.items.iter().enumerate() {
-                match (index, place) {
-                    (0, Placement::Dash) => out.push(' '),
-                    (0, Placement::Key) => {
+                match (index, placement) {
+                    (0, Placement::AfterDash) => out.push(' '),
+                    (0, Placement::AfterKey) => {
                         out.push('\n');
                         pad(out, indent);
                     }
                     _ => pad(out, indent),
                 }
-                out.push_str(&encoding::to_json_text(&Value::text(key)));
+                out.push_str(&encoding::to_json_string(&Value::text(key)));
                 out.push(':');
-                write(item, indent + 2, Placement::Key, out);
+                write(item, indent + 2, Placement::AfterKey, out);
             }
         }
         Value::List(_) => {
@@ -217,7 +217,7 @@ fn write(value: &Value, indent: usize, place: Placement, out: &mut String) {
         }
         scalar => {
             out.push_str(space);
-            out.push_str(&encoding::to_json_text(scalar));
+            out.push_str(&encoding::to_json_string(scalar));
             out.push('\n');
         }
     }

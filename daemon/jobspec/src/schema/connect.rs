@@ -3,8 +3,8 @@
 use super::service::IDENTITY;
 use super::task::{LOGS, RESOURCES, VOLUME_MOUNT};
 use super::{
-    Kind, Schema, argument, bool, duration, free, integer, keyed, labelled, many, map_block, one, schema, text,
-    text_map, texts, unsigned,
+    Kind, Schema, argument, bool, duration, integer, keyed, labelled, many, map_block, one, schema, schemaless, text,
+    text_list, text_map, unsigned,
 };
 
 pub(super) static CONNECT: Schema = schema(
@@ -18,7 +18,7 @@ pub(super) static CONNECT: Schema = schema(
 
 static SIDECAR_SERVICE: Schema = schema(
     &[
-        texts("tags", "Tags"),
+        text_list("tags", "Tags"),
         text("port", "Port"),
         bool("disable_default_tcp_check", "DisableDefaultTCPCheck"),
         text_map("meta", "Meta"),
@@ -38,7 +38,7 @@ static SIDECAR_TASK: Schema = schema(
         text("kill_signal", "KillSignal"),
     ],
     &[
-        free("config", "Config"),
+        schemaless("config", "Config"),
         map_block("env", "Env"),
         one("resources", "Resources", &RESOURCES),
         map_block("meta", "Meta"),
@@ -54,7 +54,7 @@ static PROXY: Schema = schema(
         one("expose", "Expose", &EXPOSE),
         many("upstreams", "Upstreams", &UPSTREAMS),
         one("transparent_proxy", "TransparentProxy", &TRANSPARENT_PROXY),
-        free("config", "Config"),
+        schemaless("config", "Config"),
     ],
 );
 
@@ -71,7 +71,7 @@ static UPSTREAMS: Schema = schema(
         text("local_bind_socket_path", "LocalBindSocketPath"),
         text("local_bind_socket_mode", "LocalBindSocketMode"),
     ],
-    &[one("mesh_gateway", "MeshGateway", &MESH_GATEWAY), free("config", "Config")],
+    &[one("mesh_gateway", "MeshGateway", &MESH_GATEWAY), schemaless("config", "Config")],
 );
 
 static MESH_GATEWAY: Schema = schema(&[text("mode", "Mode")], &[]);
@@ -92,10 +92,10 @@ static TRANSPARENT_PROXY: Schema = schema(
     &[
         text("uid", "UID"),
         unsigned("outbound_port", "OutboundPort"),
-        texts("exclude_inbound_ports", "ExcludeInboundPorts"),
-        argument("exclude_outbound_ports", "ExcludeOutboundPorts", Kind::Integers),
-        texts("exclude_outbound_cidrs", "ExcludeOutboundCIDRs"),
-        texts("exclude_uids", "ExcludeUIDs"),
+        text_list("exclude_inbound_ports", "ExcludeInboundPorts"),
+        argument("exclude_outbound_ports", "ExcludeOutboundPorts", Kind::IntegerList),
+        text_list("exclude_outbound_cidrs", "ExcludeOutboundCIDRs"),
+        text_list("exclude_uids", "ExcludeUIDs"),
         bool("no_dns", "NoDNS"),
     ],
     &[],
@@ -120,7 +120,10 @@ static GATEWAY_PROXY: Schema = schema(
         bool("envoy_gateway_no_default_bind", "EnvoyGatewayNoDefaultBind"),
         text("envoy_dns_discovery_type", "EnvoyDNSDiscoveryType"),
     ],
-    &[keyed("envoy_gateway_bind_addresses", "EnvoyGatewayBindAddresses", &BIND_ADDRESS), free("config", "Config")],
+    &[
+        keyed("envoy_gateway_bind_addresses", "EnvoyGatewayBindAddresses", &BIND_ADDRESS),
+        schemaless("config", "Config"),
+    ],
 );
 
 static BIND_ADDRESS: Schema = labelled(&["Name"], &[text("address", "Address"), integer("port", "Port")], &[]);
@@ -132,7 +135,7 @@ static TLS: Schema = schema(
         bool("enabled", "Enabled"),
         text("tls_min_version", "TLSMinVersion"),
         text("tls_max_version", "TLSMaxVersion"),
-        texts("cipher_suites", "CipherSuites"),
+        text_list("cipher_suites", "CipherSuites"),
     ],
     &[one("sds", "SDS", &SDS)],
 );
@@ -145,7 +148,7 @@ static LISTENER: Schema =
 static INGRESS_SERVICE: Schema = schema(
     &[
         text("name", "Name"),
-        texts("hosts", "Hosts"),
+        text_list("hosts", "Hosts"),
         unsigned("max_connections", "MaxConnections"),
         unsigned("max_pending_requests", "MaxPendingRequests"),
         unsigned("max_concurrent_requests", "MaxConcurrentRequests"),
@@ -158,7 +161,7 @@ static INGRESS_SERVICE: Schema = schema(
 );
 
 static HEADERS: Schema = schema(
-    &[texts("remove", "Remove"), text_map("add", "Add"), text_map("set", "Set")],
+    &[text_list("remove", "Remove"), text_map("add", "Add"), text_map("set", "Set")],
     &[map_block("add", "Add"), map_block("set", "Set")],
 );
 

@@ -4,7 +4,8 @@ use super::job::{AFFINITY, CONSTRAINT, DEPENDS_ON, MIGRATE, RESCHEDULE, SPREAD, 
 use super::service::SERVICE;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
-    Schema, bool, duration, free, integer, keyed, labelled, many, map_block, one, schema, text, text_map, texts,
+    Schema, bool, duration, integer, keyed, labelled, many, map_block, one, schema, schemaless, text, text_list,
+    text_map,
 };
 
 pub(super) static GROUP: Schema = labelled(
@@ -94,7 +95,7 @@ static PORT: Schema = labelled(
 );
 
 static DNS: Schema =
-    schema(&[texts("servers", "Servers"), texts("searches", "Searches"), texts("options", "Options")], &[]);
+    schema(&[text_list("servers", "Servers"), text_list("searches", "Searches"), text_list("options", "Options")], &[]);
 
 static CNI: Schema = schema(&[text_map("args", "Args")], &[]);
 
@@ -123,17 +124,17 @@ static VOLUME_CREATE: Schema = schema(
     &[map_block("parameters", "Parameters")],
 );
 
-static MOUNT_OPTIONS: Schema = schema(&[text("fs_type", "FSType"), texts("mount_flags", "MountFlags")], &[]);
+static MOUNT_OPTIONS: Schema = schema(&[text("fs_type", "FSType"), text_list("mount_flags", "MountFlags")], &[]);
 
 static SCALING: Schema = schema(
     &[integer("min", "Min"), integer("max", "Max"), bool("enabled", "Enabled"), text("type", "Type")],
-    &[free("policy", "Policy")],
+    &[schemaless("policy", "Policy")],
 );
 
 pub(super) static TASK_SCALING: Schema = labelled(
     &["name"],
     &[integer("min", "Min"), integer("max", "Max"), bool("enabled", "Enabled"), text("type", "Type")],
-    &[free("policy", "Policy")],
+    &[schemaless("policy", "Policy")],
 );
 
 pub(super) static CONSUL: Schema =

@@ -3,12 +3,15 @@
 use super::group::GROUP;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
-    Schema, bool, duration, free, integer, labelled, many, map_block, one, schema, text, text_map, texts, unsigned,
+    Schema, bool, duration, integer, labelled, many, map_block, one, schema, schemaless, text, text_list, text_map,
+    unsigned,
 };
 
 /// The top level of a file. Variables and locals are read before the job is decoded.
-pub(crate) static FILE: Schema =
-    schema(&[], &[one("job", "Job", &JOB), many("variable", "", &VARIABLE), free("variables", ""), free("locals", "")]);
+pub(crate) static FILE: Schema = schema(
+    &[],
+    &[one("job", "Job", &JOB), many("variable", "", &VARIABLE), schemaless("variables", ""), schemaless("locals", "")],
+);
 
 static VARIABLE: Schema = labelled(&[""], &[], &[many("validation", "", &VALIDATION)]);
 static VALIDATION: Schema = schema(&[], &[]);
@@ -23,7 +26,7 @@ pub(super) static JOB: Schema = Schema {
         text("type", "Type"),
         integer("priority", "Priority"),
         bool("all_at_once", "AllAtOnce"),
-        texts("datacenters", "Datacenters"),
+        text_list("datacenters", "Datacenters"),
         text("node_pool", "NodePool"),
         text_map("meta", "Meta"),
     ],
@@ -45,7 +48,7 @@ pub(super) static JOB: Schema = Schema {
         many("secret", "Secrets", &SECRET),
         many("depends_on", "DependsOn", &DEPENDS_ON),
     ],
-    dropped: &["vault_token", "consul_token", "nomad_token"],
+    obsolete: &["vault_token", "consul_token", "nomad_token"],
 };
 
 pub(super) static DEPENDS_ON: Schema = labelled(&["Name"], &[text("condition", "Condition")], &[]);
@@ -133,7 +136,7 @@ static PERIODIC: Schema = schema(
     &[
         bool("enabled", "Enabled"),
         text("cron", "Spec"),
-        texts("crons", "Specs"),
+        text_list("crons", "Specs"),
         bool("prohibit_overlap", "ProhibitOverlap"),
         text("time_zone", "TimeZone"),
     ],
@@ -141,7 +144,11 @@ static PERIODIC: Schema = schema(
 );
 
 static PARAMETERIZED: Schema = schema(
-    &[text("payload", "Payload"), texts("meta_required", "MetaRequired"), texts("meta_optional", "MetaOptional")],
+    &[
+        text("payload", "Payload"),
+        text_list("meta_required", "MetaRequired"),
+        text_list("meta_optional", "MetaOptional"),
+    ],
     &[],
 );
 
@@ -155,7 +162,7 @@ static MULTIREGION_REGION: Schema = labelled(
     &["Name"],
     &[
         integer("count", "Count"),
-        texts("datacenters", "Datacenters"),
+        text_list("datacenters", "Datacenters"),
         text("node_pool", "NodePool"),
         text_map("meta", "Meta"),
     ],

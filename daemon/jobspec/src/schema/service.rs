@@ -1,13 +1,13 @@
 //! The schema of services, checks and identities.
 
 use super::connect::CONNECT;
-use super::{Schema, bool, duration, integer, list_map_block, many, map_block, one, schema, text, text_map, texts};
+use super::{Schema, bool, duration, integer, list_map_block, many, map_block, one, schema, text, text_list, text_map};
 
 pub(super) static SERVICE: Schema = schema(
     &[
         text("name", "Name"),
-        texts("tags", "Tags"),
-        texts("canary_tags", "CanaryTags"),
+        text_list("tags", "Tags"),
+        text_list("canary_tags", "CanaryTags"),
         bool("enable_tag_override", "EnableTagOverride"),
         text("port", "PortLabel"),
         text("address_mode", "AddressMode"),
@@ -38,7 +38,7 @@ static CHECK: Schema = schema(
         text("name", "Name"),
         text("type", "Type"),
         text("command", "Command"),
-        texts("args", "Args"),
+        text_list("args", "Args"),
         text("path", "Path"),
         text("protocol", "Protocol"),
         text("port", "PortLabel"),
@@ -72,7 +72,7 @@ static WEIGHTS: Schema = schema(&[integer("passing", "Passing"), integer("warnin
 pub(super) static IDENTITY: Schema = schema(
     &[
         text("name", "Name"),
-        texts("aud", "Audience"),
+        text_list("aud", "Audience"),
         text("change_mode", "ChangeMode"),
         text("change_signal", "ChangeSignal"),
         bool("env", "Env"),
@@ -80,7 +80,7 @@ pub(super) static IDENTITY: Schema = schema(
         text("filepath", "Filepath"),
         text("service_name", "ServiceName"),
         duration("ttl", "TTL"),
-        texts("extra_claims", "ExtraClaims"),
+        text_list("extra_claims", "ExtraClaims"),
     ],
     &[],
 );

@@ -4,8 +4,8 @@ use super::group::{CONSUL, NETWORK, RESTART, TASK_SCALING};
 use super::job::{AFFINITY, CONSTRAINT};
 use super::service::{IDENTITY, SERVICE};
 use super::{
-    Schema, bool, duration, free, integer, labelled, many, map_block, one, one_per_label, required, schema, text,
-    text_map, texts, unsigned,
+    Schema, bool, duration, integer, labelled, many, map_block, one, one_per_label, required, schema, schemaless, text,
+    text_list, text_map, unsigned,
 };
 
 pub(super) static TASK: Schema = labelled(
@@ -23,7 +23,7 @@ pub(super) static TASK: Schema = labelled(
     ],
     &[
         one("lifecycle", "Lifecycle", &LIFECYCLE),
-        free("config", "Config"),
+        schemaless("config", "Config"),
         many("constraint", "Constraints", &CONSTRAINT),
         many("affinity", "Affinities", &AFFINITY),
         map_block("env", "Env"),
@@ -68,7 +68,7 @@ static DEVICE: Schema = labelled(
     &[many("constraint", "Constraints", &CONSTRAINT), many("affinity", "Affinities", &AFFINITY)],
 );
 
-static NUMA: Schema = schema(&[text("affinity", "Affinity"), texts("devices", "Devices")], &[]);
+static NUMA: Schema = schema(&[text("affinity", "Affinity"), text_list("devices", "Devices")], &[]);
 
 pub(super) static LOGS: Schema = schema(
     &[
@@ -120,7 +120,7 @@ static WAIT: Schema = schema(&[required(duration("min", "Min")), required(durati
 static CHANGE_SCRIPT: Schema = schema(
     &[
         required(text("command", "Command")),
-        texts("args", "Args"),
+        text_list("args", "Args"),
         duration("timeout", "Timeout"),
         bool("fail_on_error", "FailOnError"),
         bool("run_on_first_render", "RunOnFirstRender"),
@@ -130,7 +130,7 @@ static CHANGE_SCRIPT: Schema = schema(
 
 pub(super) static VAULT: Schema = schema(
     &[
-        texts("policies", "Policies"),
+        text_list("policies", "Policies"),
         text("role", "Role"),
         text("namespace", "Namespace"),
         text("cluster", "Cluster"),
@@ -146,10 +146,10 @@ pub(super) static VAULT: Schema = schema(
 pub(super) static SECRET: Schema = labelled(
     &["Name"],
     &[text("provider", "Provider"), text("path", "Path"), text_map("env", "Env")],
-    &[free("config", "Config"), map_block("env", "Env")],
+    &[schemaless("config", "Config"), map_block("env", "Env")],
 );
 
-static ACTION: Schema = labelled(&["Name"], &[required(text("command", "Command")), texts("args", "Args")], &[]);
+static ACTION: Schema = labelled(&["Name"], &[required(text("command", "Command")), text_list("args", "Args")], &[]);
 
 static SCHEDULE: Schema = schema(&[], &[one("cron", "Cron", &SCHEDULE_CRON)]);
 

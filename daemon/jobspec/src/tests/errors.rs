@@ -1,16 +1,16 @@
 //! Tests of the error messages for invalid job files.
 
-use super::job;
-use crate::{Fault, Source, locate};
+use super::parse_job;
+use crate::{Source, TaskError, locate};
 
 /// Asserts the full error output for a file.
 fn check(text: &str, expected: &str) {
-    let errors = job(text).map(|parsed| parsed.job).expect_err(text);
+    let errors = parse_job(text).map(|parsed| parsed.job).expect_err(text);
     assert_eq!(errors.to_string(), expected.trim_matches('\n'), "for:\n{text}");
 }
 
 #[test]
-fn names_that_are_not_known_get_a_suggestion() {
+fn unknown_names_get_a_suggestion() {
     check(
         "job \"x\" {\n  group \"g\" {\n    coutn = 3\n  }\n}\n",
         r#"
@@ -50,7 +50,7 @@ test.hcl:3,13-23: Unsupported attribute; This object does not have an attribute 
 }
 
 #[test]
-fn wrong_types_name_the_argument_and_the_value() {
+fn type_errors_name_the_argument_and_the_value() {
     check(
         "job \"x\" {\n  priority = \"high\"\n  datacenters = \"dc1\"\n  all_at_once = [true]\n  group \"g\" {\n    shutdown_delay = \"soon\"\n    count = 1.5\n  }\n}\n",
         r#"
@@ -74,7 +74,7 @@ test.hcl:7,13-16: Unsuitable value type; Unsuitable value: a whole number is req
 }
 
 #[test]
-fn syntax_errors_are_where_nomad_sees_them() {
+fn syntax_errors_have_the_same_positions_as_in_nomad() {
     check(
         "job \"x\" {\n  group \"g\" {\n    count = \n  }\n}\n",
         r#"
@@ -167,7 +167,7 @@ test.hcl:3,11-12: Missing newline after argument; An argument definition must en
 }
 
 #[test]
-fn a_file_needs_one_job() {
+fn file_must_contain_exactly_one_job() {
     check("", "test.hcl: Missing job block; A job file has one block of the form: job \"name\" { … }");
     check("# nothing\n", "test.hcl: Missing job block; A job file has one block of the form: job \"name\" { … }");
     check(
@@ -216,13 +216,13 @@ test.hcl:6,5-15: Missing required argument; The argument "command" is required, 
 }
 
 #[test]
-fn columns_count_characters_and_long_lines_are_cut() {
+fn columns_count_characters_and_long_lines_are_truncated() {
     check(
         "job \"x\" {\n\tname = \"日本é\" + 1\n}\n",
         "test.hcl:2,9-14: Invalid operand; Unsuitable value for this operand: a number is required, but this is a string.\n  2 | \tname = \"日本é\" + 1\n    | \t       ^^^^^",
     );
     let long = format!("job \"x\" {{\n  nmae = \"{}\"\n}}\n", "a".repeat(10_000));
-    assert!(job(&long).unwrap_err().to_string().len() < 1_000);
+    assert!(parse_job(&long).unwrap_err().to_string().len() < 1_000);
 }
 
 #[test]
@@ -238,8 +238,8 @@ test.hcl:2,10-13: Invalid index; There is no such element: 5 is not between 0 an
 }
 
 #[test]
-fn headlines_are_nomads_lines() {
-    let errors = job("job \"x\" {\n  group \"g\" {\n    coutn = 1\n    x {\n    }\n  }\n}\n").unwrap_err();
+fn headlines_match_nomad() {
+    let errors = parse_job("job \"x\" {\n  group \"g\" {\n    coutn = 1\n    x {\n    }\n  }\n}\n").unwrap_err();
     let expected = "test.hcl:3,5-10: Unsupported argument; An argument named \"coutn\" is not expected here. Did you mean \"count\"?\n\
                     test.hcl:4,5-6: Unsupported block type; Blocks of type \"x\" are not expected here.";
     assert_eq!(errors.headlines(), expected);
@@ -247,8 +247,8 @@ fn headlines_are_nomads_lines() {
 
 /// Returns the line and column to which a task's error is mapped.
 fn position_of(text: &str, group: &str, task: &str, path: &[&str]) -> Option<(usize, usize)> {
-    let fault = Fault { group, task, path: path.to_vec(), text: "it is wrong" };
-    let errors = locate(Source { name: "test.hcl", text }, &[fault]);
+    let task_error = TaskError { group, task, path: path.to_vec(), message: "it is wrong" };
+    let errors = locate(Source { name: "test.hcl", text }, &[task_error]);
     errors.0.first().map(|error| (error.line, error.column))
 }
 
@@ -268,10 +268,10 @@ fn task_errors_are_mapped_to_their_position() {
     ] {
         assert_eq!(position_of(text, group, task, path), expected, "{group}.{task}: {path:?}");
     }
-    let fault = Fault { group: "b", task: "t", path: vec!["config", "comand"], text: "\"comand\" is not known" };
+    let error = TaskError { group: "b", task: "t", path: vec!["config", "comand"], message: "\"comand\" is not known" };
     let expected =
         "test.hcl:10,9-15: Invalid task; \"comand\" is not known\n  10 |         comand = 1\n     |         ^^^^^^";
-    assert_eq!(locate(Source { name: "test.hcl", text }, &[fault]).to_string(), expected);
+    assert_eq!(locate(Source { name: "test.hcl", text }, &[error]).to_string(), expected);
 }
 
 #[test]

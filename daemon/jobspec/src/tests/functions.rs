@@ -2,31 +2,31 @@
 
 use std::collections::BTreeSet;
 
-use super::{value, value_with};
+use super::{eval, eval_with_files};
 use crate::{FileError, Files, function_names};
 
 fn check(table: &[(&str, &str)]) {
     for (expression, expected) in table {
-        assert_eq!(value(expression).as_deref(), Ok(*expected), "{expression}");
+        assert_eq!(eval(expression).as_deref(), Ok(*expected), "{expression}");
     }
 }
 
 fn check_errors(table: &[(&str, &str)]) {
     for (expression, reason) in table {
-        let error = value(expression).expect_err(expression);
+        let error = eval(expression).expect_err(expression);
         assert!(error.contains(reason), "{expression}: {error}");
     }
 }
 
 #[test]
-fn there_are_nomads_83_functions() {
+fn has_all_83_nomad_functions() {
     let names = function_names();
     assert_eq!(names.len(), 83);
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), 83);
 }
 
 #[test]
-fn functions_on_numbers() {
+fn numeric_functions() {
     check(&[
         ("abs(-12.5)", "12.5"),
         ("ceil(5.1)", "6"),
@@ -56,7 +56,7 @@ fn functions_on_numbers() {
 }
 
 #[test]
-fn functions_on_strings() {
+fn string_functions() {
     check(&[
         ("chomp(\"a\\r\\n\\n\")", "\"a\""),
         ("indent(2, \"a\\nb\\nc\")", "\"a\\n  b\\n  c\""),
@@ -92,7 +92,7 @@ fn functions_on_strings() {
 }
 
 #[test]
-fn formats_follow_go() {
+fn format_verbs_match_go() {
     check(&[
         ("format(\"Hello, %s!\", \"Ander\")", "\"Hello, Ander!\""),
         ("format(\"%5d|%-5d|%05d|%+d\", 42, 42, 42, 42)", "\"   42|42   |00042|+42\""),
@@ -118,7 +118,7 @@ fn formats_follow_go() {
 }
 
 #[test]
-fn functions_on_collections() {
+fn collection_functions() {
     check(&[
         ("chunklist([1, 2, 3, 4, 5], 2)", "[[1,2],[3,4],[5]]"),
         ("chunklist([1, 2], 0)", "[[1,2]]"),
@@ -168,7 +168,7 @@ fn functions_on_collections() {
 }
 
 #[test]
-fn functions_on_encodings() {
+fn encoding_functions() {
     check(&[
         ("base64encode(\"héllo\")", "\"aMOpbGxv\""),
         ("base64decode(\"aMOpbGxv\")", "\"héllo\""),
@@ -201,7 +201,7 @@ fn functions_on_encodings() {
 }
 
 #[test]
-fn hashes_and_ids() {
+fn hash_and_uuid_functions() {
     check(&[
         ("md5(\"hello world\")", "\"5eb63bbbe01eeed093cb22bb8f5acdc3\""),
         ("sha1(\"hello world\")", "\"2aae6c35c94fcfb415dbe95f408b9ce91ee846ed\""),
@@ -216,7 +216,7 @@ fn hashes_and_ids() {
         ("uuidv4() == uuidv4()", "false"),
         ("substr(bcrypt(\"hello\", 4), 0, 7)", "\"$2a$04$\""),
     ]);
-    assert_eq!(value("uuidv4()"), value("uuidv4()"), "the same seed generates the same UUIDs");
+    assert_eq!(eval("uuidv4()"), eval("uuidv4()"), "the same seed generates the same UUIDs");
     check_errors(&[
         ("uuidv5(\"nope\", \"x\")", "namespace"),
         ("bcrypt(\"a\", 31)", "computes more than"),
@@ -227,10 +227,10 @@ fn hashes_and_ids() {
 
 /// Decrypts "hi" with a 512-bit test key.
 #[test]
-fn rsadecrypt_undoes_pkcs1_padding() {
+fn rsadecrypt_removes_pkcs1_padding() {
     use num_bigint::BigUint;
     // Textbook RSA: pad the message, then apply the public exponent.
-    let (modulus, public, pem) = super::robust::small_rsa_key();
+    let (modulus, public, pem) = super::robustness::small_rsa_key();
     let mut padded = vec![0, 2];
     padded.extend(std::iter::repeat_n(7, 64 - 3 - 2));
     padded.extend([0, b'h', b'i']);
@@ -238,11 +238,11 @@ fn rsadecrypt_undoes_pkcs1_padding() {
     let cipher: Vec<u8> = std::iter::repeat_n(0, 64 - cipher.len()).chain(cipher).collect();
     let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, cipher);
     let expression = format!("rsadecrypt({text:?}, {pem:?})");
-    assert_eq!(value(&expression).as_deref(), Ok("\"hi\""));
+    assert_eq!(eval(&expression).as_deref(), Ok("\"hi\""));
 }
 
 #[test]
-fn functions_on_dates_and_networks() {
+fn date_and_network_functions() {
     check(&[
         ("formatdate(\"DD MMM YYYY hh:mm ZZZ\", \"2018-01-02T23:12:01Z\")", "\"02 Jan 2018 23:12 UTC\""),
         (
@@ -314,9 +314,9 @@ fn try_can_and_convert_evaluate_lazily() {
     ]);
 }
 
-struct OneFile;
+struct FakeFiles;
 
-impl Files for OneFile {
+impl Files for FakeFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         match path {
             "a/b.txt" | "/home/me/b.txt" => Ok(b"content".to_vec()),
@@ -331,13 +331,13 @@ impl Files for OneFile {
         self.read(path).map(|_| true)
     }
     fn list(&self, dir: &str) -> Result<Vec<String>, FileError> {
-        let all = ["._b.txt", "b.txt", "c.md", "sub/d.txt", "sub/deep/e.txt"];
-        if dir == "a" { Ok(all.map(str::to_owned).to_vec()) } else { Err(FileError::NotFound) }
+        let paths = ["._b.txt", "b.txt", "c.md", "sub/d.txt", "sub/deep/e.txt"];
+        if dir == "a" { Ok(paths.map(str::to_owned).to_vec()) } else { Err(FileError::NotFound) }
     }
-    fn home(&self) -> Option<String> {
+    fn home_dir(&self) -> Option<String> {
         Some("/home/me".to_owned())
     }
-    fn current(&self) -> String {
+    fn current_dir(&self) -> String {
         "/srv/here".to_owned()
     }
 }
@@ -364,23 +364,23 @@ fn file_functions_use_the_callers_file_system() {
         ("basename(\"\")", "\".\""),
         ("basename(\"/\")", "\"/\""),
     ] {
-        assert_eq!(value_with(expression, Some(&OneFile)).as_deref(), Ok(expected), "{expression}");
+        assert_eq!(eval_with_files(expression, Some(&FakeFiles)).as_deref(), Ok(expected), "{expression}");
     }
     for (expression, reason) in [
         ("file(\"nope\")", "no file exists at /srv/here/nope"),
         ("file(\"locked\")", "permission denied"),
         ("file(\"binary\")", "not valid UTF-8"),
     ] {
-        let error = value_with(expression, Some(&OneFile)).expect_err(expression);
+        let error = eval_with_files(expression, Some(&FakeFiles)).expect_err(expression);
         assert!(error.contains(reason), "{expression}: {error}");
     }
 }
 
 #[test]
-fn without_files_every_function_on_files_is_refused() {
+fn file_functions_fail_without_file_access() {
     for name in ["abspath", "basename", "dirname", "file", "filebase64", "fileexists", "pathexpand"] {
-        let error = value(&format!("{name}(\"x\")")).expect_err(name);
+        let error = eval(&format!("{name}(\"x\")")).expect_err(name);
         assert!(error.contains("disabled"), "{name}: {error}");
     }
-    assert!(value("fileset(\"a\", \"*\")").is_err());
+    assert!(eval("fileset(\"a\", \"*\")").is_err());
 }

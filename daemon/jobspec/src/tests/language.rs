@@ -2,18 +2,18 @@
 
 use serde_json::{Value as Json, json};
 
-use super::{job, value};
+use super::{eval, parse_job};
 use crate::{Dialect, Options, Source, Variables, parse};
 
 /// Returns the environment of a job's only task.
-fn env(text: &str) -> Json {
-    let parsed = job(text).unwrap_or_else(|errors| panic!("{errors}"));
+fn task_env(text: &str) -> Json {
+    let parsed = parse_job(text).unwrap_or_else(|errors| panic!("{errors}"));
     let json = serde_json::to_value(&parsed.job).unwrap();
     json["TaskGroups"][0]["Tasks"][0]["Env"].clone()
 }
 
-fn env_of(lines: &str) -> Json {
-    env(&format!(
+fn eval_env(lines: &str) -> Json {
+    task_env(&format!(
         "job \"j\" {{\n  group \"g\" {{\n    task \"t\" {{\n      env = {{\n{lines}\n      }}\n    }}\n  }}\n}}\n"
     ))
 }
@@ -63,7 +63,7 @@ fn operators_and_conditions() {
         ("concat([[1], [2]]...)", "[1,2]"),
         ("\"a ${\"b ${\"c\"}\"} d\"", "\"a b c d\""),
     ] {
-        assert_eq!(value(expression).as_deref(), Ok(expected), "{expression}");
+        assert_eq!(eval(expression).as_deref(), Ok(expected), "{expression}");
     }
     for (expression, reason) in [
         ("1 / 0", "divide by zero"),
@@ -82,13 +82,13 @@ fn operators_and_conditions() {
         ("NOMAD_X[*]", "known only where the task runs"),
         ("{a.b = 1}", "in parentheses if it is a reference"),
     ] {
-        let error = value(expression).expect_err(expression);
+        let error = eval(expression).expect_err(expression);
         assert!(error.contains(reason), "{expression}: {error}");
     }
 }
 
 #[test]
-fn lists_and_maps_of_different_types_are_never_equal() {
+fn collections_of_different_types_are_never_equal() {
     for (expression, expected) in [
         ("convert([], list(string)) == []", "false"),
         ("convert({}, map(string)) != {}", "true"),
@@ -103,13 +103,13 @@ fn lists_and_maps_of_different_types_are_never_equal() {
         ("zipmap([\"a\"], convert([1], list(number))) == convert({a = 1}, map(number))", "true"),
         ("convert([{a = 1}], list(object({a = number})))[*].a == convert([1], list(number))", "true"),
     ] {
-        assert_eq!(value(expression).as_deref(), Ok(expected), "{expression}");
+        assert_eq!(eval(expression).as_deref(), Ok(expected), "{expression}");
     }
 }
 
 #[test]
-fn names_that_only_the_client_knows_stay_as_they_are_written() {
-    let env = env_of(
+fn runtime_variables_are_left_uninterpolated() {
+    let env = eval_env(
         r#"
         A = "${attr.kernel.name}-${NOMAD_PORT_http}"
         B = "${ NOMAD_ALLOC_INDEX }"
@@ -130,7 +130,7 @@ fn names_that_only_the_client_knows_stay_as_they_are_written() {
 }
 
 #[test]
-fn heredocs_keep_or_lose_their_indent() {
+fn heredocs_keep_or_strip_indentation() {
     for (heredoc_source, expected) in [
         ("<<EOT\n  a\n    b\n  EOT\n", "  a\n    b\n"),
         ("<<-EOT\n  a\n    b\n\n  c\n  EOT\n", "a\n  b\n\nc\n"),
@@ -144,14 +144,14 @@ fn heredocs_keep_or_lose_their_indent() {
         ("<<EOT\r\na\r\nEOT\r\n", "a\r\n"),
     ] {
         let text = format!("job \"j\" {{\n  meta {{\n    x = {heredoc_source}  }}\n}}\n");
-        let parsed = job(&text).unwrap_or_else(|errors| panic!("{heredoc_source:?}: {errors}"));
+        let parsed = parse_job(&text).unwrap_or_else(|errors| panic!("{heredoc_source:?}: {errors}"));
         let meta = parsed.job.meta.unwrap();
         assert_eq!(meta["x"], expected, "{heredoc_source:?}");
     }
 }
 
 #[test]
-fn variables_take_the_last_of_their_values() {
+fn variable_sources_apply_in_precedence_order() {
     let text = "variable \"a\" { default = \"default\" }\njob \"j\" { name = var.a }\n";
     let env = pairs(&[("NOMAD_VAR_a", "env"), ("a", "not this"), ("NOMAD_VAR_other", "x")]);
     let files = pairs(&[("1.hcl", "a = \"file\"")]);
@@ -196,7 +196,7 @@ fn variables_are_converted_to_their_types() {
 }
 
 #[test]
-fn a_variable_without_a_type_takes_that_of_its_default() {
+fn untyped_variable_infers_its_type_from_the_default() {
     let text = r#"
         variable "n" { default = 1 }
         variable "on" { default = false }
@@ -214,10 +214,10 @@ fn a_variable_without_a_type_takes_that_of_its_default() {
           }
         }
     "#;
-    let given = pairs(&[("n", "3"), ("on", "true"), ("tag", "1.10"), ("zones", "[\"b\", \"c\"]")]);
-    let env = given.iter().map(|(name, value)| (format!("NOMAD_VAR_{name}"), value.clone())).collect();
-    let none = Variables::default;
-    for variables in [Variables { flags: given, ..none() }, Variables { env, ..none() }] {
+    let values = pairs(&[("n", "3"), ("on", "true"), ("tag", "1.10"), ("zones", "[\"b\", \"c\"]")]);
+    let env = values.iter().map(|(name, value)| (format!("NOMAD_VAR_{name}"), value.clone())).collect();
+    let no_variables = Variables::default;
+    for variables in [Variables { flags: values, ..no_variables() }, Variables { env, ..no_variables() }] {
         let job = parse_with_variables(text, variables, true).unwrap()["job"].clone();
         assert_eq!(job["Datacenters"], json!(["b", "c"]));
         assert_eq!(job["Meta"], json!({ "n": "true", "on": "true", "tag": "1.10", "all": "[3,true]" }));
@@ -231,11 +231,11 @@ fn variable_errors_are_reported() {
         assert!(error.contains(reason), "{error}");
     };
     let job = "job \"j\" {}\n";
-    let none = Variables::default;
-    let flag = |name, value| Variables { flags: pairs(&[(name, value)]), ..none() };
+    let no_variables = Variables::default;
+    let flag = |name, value| Variables { flags: pairs(&[(name, value)]), ..no_variables() };
     check(
         &format!("variable \"a\" {{}}\n{job}"),
-        none(),
+        no_variables(),
         "test.hcl:1,1-13: Unset variable \"a\"; A used variable must be set",
     );
     check(
@@ -251,48 +251,52 @@ fn variable_errors_are_reported() {
     );
     check(
         &format!("variable \"a\" {{\n  type = number\n  default = \"x\"\n}}\n{job}"),
-        none(),
+        no_variables(),
         "3,13-16: Invalid default value for variable",
     );
     check(
         &format!("variable \"a\" {{ default = 1 }}\nvariable \"a\" {{ default = 1 }}\n{job}"),
-        none(),
+        no_variables(),
         "2,1-13: Duplicate variable",
     );
     check(
         &format!("variable \"a\" {{ default = 1 }}\nvariable \"b\" {{ default = \"${{var.a}}-x\" }}\n{job}"),
-        none(),
+        no_variables(),
         "2,29-34: Variables not allowed",
     );
-    check(&format!("variable \"a\" {{ defalt = 1 }}\n{job}"), none(), "Did you mean \"default\"?");
+    check(&format!("variable \"a\" {{ defalt = 1 }}\n{job}"), no_variables(), "Did you mean \"default\"?");
     check(&format!("variable \"count\" {{ default = 1 }}\n{job}"), flag("cuont", "1"), "did you mean \"count\"?");
     check(
         &format!("variable \"a\" {{ default = 1 }}\n{job}"),
-        Variables { files: pairs(&[("v.hcl", "a = 1\nb = 2\n")]), ..none() },
+        Variables { files: pairs(&[("v.hcl", "a = 1\nb = 2\n")]), ..no_variables() },
         "A \"b\" variable was set in v.hcl",
     );
-    check(job, Variables { files: pairs(&[("v.hcl", "a = \n")]), ..none() }, "v.hcl:1,5-2,1: Invalid expression");
+    check(
+        job,
+        Variables { files: pairs(&[("v.hcl", "a = \n")]), ..no_variables() },
+        "v.hcl:1,5-2,1: Invalid expression",
+    );
     let rule = "variable \"a\" {\n  default = 5\n  validation {\n    condition = var.a < 3\n    error_message = \"a is ${var.a}, too large\"\n  }\n}\n";
-    check(&format!("{rule}{job}"), none(), "4,17-26: Invalid value for variable; a is 5, too large");
+    check(&format!("{rule}{job}"), no_variables(), "4,17-26: Invalid value for variable; a is 5, too large");
     let non_strict = parse_with_variables(job, flag("nope", "1"), false).unwrap();
     assert!(non_strict["warnings"][0].as_str().unwrap().contains("\"nope\""));
 }
 
 #[test]
-fn locals_may_need_each_other_in_any_order() {
+fn locals_can_reference_each_other_in_any_order() {
     let text = "locals {\n  b = \"${local.a}!\"\n}\nlocals {\n  a = upper(local.c)\n  c = \"x\"\n}\njob \"j\" { name = local.b }\n";
-    assert_eq!(job(text).unwrap().job.name.as_deref(), Some("X!"));
+    assert_eq!(parse_job(text).unwrap().job.name.as_deref(), Some("X!"));
     let circular = "locals {\n  a = local.b\n  b = local.a\n}\njob \"j\" { name = local.a }\n";
-    let error = job(circular).unwrap_err().to_string();
+    let error = parse_job(circular).unwrap_err().to_string();
     assert!(error.contains("Circular reference between locals"), "{error}");
     let unused = "locals {\n  a = [1][2]\n}\njob \"j\" {}\n";
-    assert_eq!(job(unused).unwrap_err().0[0].line, 2);
+    assert_eq!(parse_job(unused).unwrap_err().0[0].line, 2);
     let tried = "locals {\n  a = [1][2]\n}\njob \"j\" { name = try(local.a, \"x\") }\n";
-    assert_eq!(job(tried).unwrap_err().0[0].line, 2);
+    assert_eq!(parse_job(tried).unwrap_err().0[0].line, 2);
 }
 
 #[test]
-fn dynamic_blocks_make_blocks() {
+fn dynamic_blocks_are_expanded() {
     let text = r#"
         job "j" {
           dynamic "group" {
@@ -321,7 +325,7 @@ fn dynamic_blocks_make_blocks() {
           }
         }
     "#;
-    let parsed = job(text).unwrap_or_else(|errors| panic!("{errors}"));
+    let parsed = parse_job(text).unwrap_or_else(|errors| panic!("{errors}"));
     let json = serde_json::to_value(&parsed.job).unwrap();
     let groups = json["TaskGroups"].as_array().unwrap();
     assert_eq!(groups.iter().map(|group| group["Name"].as_str().unwrap()).collect::<Vec<_>>(), ["g-a", "g-b"]);
@@ -335,13 +339,13 @@ fn dynamic_blocks_make_blocks() {
         ("dynamic \"group\" {\n for_eech = []\n content {}\n }", "Did you mean \"for_each\"?"),
         ("dynamic \"group\" {\n for_each = [1]\n content {}\n }", "All group blocks must have 1 labels"),
     ] {
-        let error = job(&format!("job \"j\" {{\n{text}\n}}\n")).unwrap_err().to_string();
+        let error = parse_job(&format!("job \"j\" {{\n{text}\n}}\n")).unwrap_err().to_string();
         assert!(error.contains(reason), "{text}: {error}");
     }
 }
 
 #[test]
-fn free_blocks_become_lists_of_objects() {
+fn schemaless_blocks_become_lists_of_objects() {
     let text = r#"
         job "j" {
           task "t" {
@@ -363,7 +367,7 @@ fn free_blocks_become_lists_of_objects() {
           }
         }
     "#;
-    let json = serde_json::to_value(&job(text).unwrap().job).unwrap();
+    let json = serde_json::to_value(&parse_job(text).unwrap().job).unwrap();
     let expected = json!({
         "ulimit": [{ "nofile": "1" }], "labels": [{ "a": "b" }], "same": { "a": "b" }, "list": [{ "a": 1 }],
         "logging": [{ "config": [{ "x": 1 }] }, { "y": 2.5 }], "n": [{ "a": [{ "b": [{ "c": 1 }] }] }], "big": 9007199254740993_i64,
@@ -374,7 +378,7 @@ fn free_blocks_become_lists_of_objects() {
 #[test]
 fn every_block_has_a_position() {
     let text = "job \"j\" {\n  group \"a\" {\n    task \"t\" {\n      template {\n        data = \"x\"\n      }\n    }\n  }\n  task \"lone\" {\n    driver = \"x\"\n  }\n}\n";
-    let block_positions = job(text).unwrap().block_positions;
+    let block_positions = parse_job(text).unwrap().block_positions;
     assert_eq!(block_positions[""], (1, 1));
     assert_eq!(block_positions["TaskGroups[0].Tasks[0]"], (9, 3));
     assert_eq!(block_positions["TaskGroups[1]"], (2, 3));
@@ -382,7 +386,7 @@ fn every_block_has_a_position() {
 }
 
 #[test]
-fn a_job_in_json_means_the_same() {
+fn json_syntax_is_equivalent_to_hcl() {
     let hcl = r#"
         variable "count" {
           type    = number
@@ -423,17 +427,18 @@ fn a_job_in_json_means_the_same() {
           }}
         }]}
     }"#;
-    assert_eq!(job(hcl).unwrap().job, job(json).unwrap().job);
-    let free =
-        job("{\"job\": {\"j\": {\"task\": {\"t\": {\"config\": {\"labels\": {\"a\": \"b\"}, \"list\": [1, {}]}}}}}}")
-            .unwrap();
-    let json = serde_json::to_value(&free.job).unwrap();
+    assert_eq!(parse_job(hcl).unwrap().job, parse_job(json).unwrap().job);
+    let schemaless = parse_job(
+        "{\"job\": {\"j\": {\"task\": {\"t\": {\"config\": {\"labels\": {\"a\": \"b\"}, \"list\": [1, {}]}}}}}}",
+    )
+    .unwrap();
+    let json = serde_json::to_value(&schemaless.job).unwrap();
     assert_eq!(json["TaskGroups"][0]["Tasks"][0]["Config"], json!({ "labels": { "a": "b" }, "list": [1, {}] }));
-    let error = job("{\"job\": {\"j\": {\n  \"grup\": 1}}}").unwrap_err();
+    let error = parse_job("{\"job\": {\"j\": {\n  \"grup\": 1}}}").unwrap_err();
     assert_eq!((error.0[0].line, error.0[0].column), (2, 3));
     assert!(error.to_string().contains("Did you mean"), "{error}");
     let dynamic = r#"{"job": {"j": {"dynamic": {"group": {"for_each": ["a", "b"], "labels": ["${group.value}"], "content": {"count": "${group.key}"}}}}}}"#;
-    let groups = job(dynamic).unwrap().job.task_groups.unwrap();
+    let groups = parse_job(dynamic).unwrap().job.task_groups.unwrap();
     assert_eq!(
         groups.iter().map(|group| (group.name.clone().unwrap(), group.count)).collect::<Vec<_>>(),
         [("a".to_owned(), Some(0)), ("b".to_owned(), Some(1))]
@@ -441,9 +446,9 @@ fn a_job_in_json_means_the_same() {
 }
 
 #[test]
-fn hcl1_is_read_where_hcl2_cannot() {
+fn falls_back_to_hcl1_on_hcl2_syntax_errors() {
     let text = "job \"j\" { datacenters = [\"dc1\",] vault_token = \"x\" group \"g\" { count = 0x2, task \"t\" { env { \"A.B\" = \"${attr.x}\" N = 5 } config { port_map = { a = 1 } } } } }";
-    let parsed = job(text).unwrap_or_else(|errors| panic!("{errors}"));
+    let parsed = parse_job(text).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(parsed.dialect, Dialect::Hcl1);
     assert_eq!(parsed.warnings.len(), 2, "{:?}", parsed.warnings);
     assert!(parsed.warnings[0].contains("read as HCL1"), "{:?}", parsed.warnings);
@@ -468,12 +473,12 @@ fn hcl1_is_read_where_hcl2_cannot() {
         ("job \"j\" {\n  name = \"%{ if true }\"\n}\n", "Unclosed template directive"),
         ("job \"j\" {\n  name = \"%{ endfor }\"\n}\n", "Unexpected template directive"),
     ] {
-        assert_eq!(job(text).unwrap_err().0[0].summary, summary, "{text}");
+        assert_eq!(parse_job(text).unwrap_err().0[0].summary, summary, "{text}");
     }
 }
 
 #[test]
-fn a_job_in_the_apis_json_is_read_bare_or_wrapped() {
+fn parses_api_json_bare_or_wrapped() {
     for text in [
         "{\"ID\": \"a\", \"priority\": 5}",
         "{\"Job\": {\"id\": \"a\", \"Priority\": 5}}",
@@ -488,7 +493,7 @@ fn a_job_in_the_apis_json_is_read_bare_or_wrapped() {
 }
 
 #[test]
-fn values_and_variable_files_can_stand_alone() {
+fn parses_standalone_values_and_variable_files() {
     let value = |text| crate::expression::parse_value(Source { name: "v", text }).map_err(|errors| errors.headlines());
     assert_eq!(value(" [1 + 1, upper(\"a\"), { b = null }] "), Ok(json!([2, "A", { "b": null }])));
     assert_eq!(
@@ -507,7 +512,7 @@ fn values_and_variable_files_can_stand_alone() {
 }
 
 #[test]
-fn a_volume_can_be_created_per_allocation_and_a_template_names_its_engine() {
+fn parses_volume_create_block_and_template_engine() {
     let text = r#"job "es" {
   group "data" {
     volume "data" {

@@ -13,7 +13,7 @@ use crate::resources::{NetworkResource, Port};
 use crate::spec;
 use crate::value::{ObjectId, Text};
 
-pub(super) fn group(submitted: spec::TaskGroup, context: &JobContext) -> TaskGroup {
+pub(super) fn canonicalize_group(submitted: spec::TaskGroup, context: &JobContext) -> TaskGroup {
     let spec::TaskGroup {
         name,
         count,
@@ -49,14 +49,16 @@ pub(super) fn group(submitted: spec::TaskGroup, context: &JobContext) -> TaskGro
     let consul_namespace = consul.as_ref().map(|consul| consul.namespace.clone()).unwrap_or_default();
     let scaling = scaling.map(|submitted| {
         let target = [("Namespace", &context.namespace), ("Job", &context.job_id), ("Group", &name)];
-        scaling_policy(submitted, count, &target)
+        canonicalize_scaling_policy(submitted, count, &target)
     });
     let services = services.unwrap_or_default().into_iter();
-    let services =
-        services.map(|submitted| service::service(submitted, context, &name, None, &consul_namespace)).collect();
+    let services = services
+        .map(|submitted| service::canonicalize_service(submitted, context, &name, None, &consul_namespace))
+        .collect();
     let tasks = tasks.unwrap_or_default().into_iter();
-    let tasks =
-        tasks.map(|submitted| task::task(submitted, context, &name, &restart_policy, &consul_namespace)).collect();
+    let tasks = tasks
+        .map(|submitted| task::canonicalize_task(submitted, context, &name, &restart_policy, &consul_namespace))
+        .collect();
     TaskGroup {
         affinities: affinities.unwrap_or_default().into_iter().map(Affinity::from).collect(),
         depends_on,
@@ -86,7 +88,11 @@ pub(super) fn group(submitted: spec::TaskGroup, context: &JobContext) -> TaskGro
 }
 
 /// `target` identifies what the policy scales. `count` is the default minimum.
-pub(super) fn scaling_policy(submitted: spec::ScalingPolicy, count: i64, target: &[(&str, &Text)]) -> ScalingPolicy {
+pub(super) fn canonicalize_scaling_policy(
+    submitted: spec::ScalingPolicy,
+    count: i64,
+    target: &[(&str, &Text)],
+) -> ScalingPolicy {
     let spec::ScalingPolicy {
         min,
         max,

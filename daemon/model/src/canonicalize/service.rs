@@ -6,7 +6,7 @@ use crate::spec;
 use crate::value::{Duration, Text};
 
 /// `task` is the task that contains the service, or `None` for a group service.
-pub(super) fn service(
+pub(super) fn canonicalize_service(
     submitted: spec::Service,
     context: &JobContext,
     group: &Text,
@@ -37,9 +37,13 @@ pub(super) fn service(
         kind,
     } = submitted;
     let task_label = task.unwrap_or("group");
-    let base = format!("{}-{group}-{task_label}", context.job);
-    let variables =
-        [("BASE", base.as_str()), ("JOB", context.job.as_str()), ("TASKGROUP", group.as_str()), ("TASK", task_label)];
+    let base = format!("{}-{group}-{task_label}", context.job_name);
+    let variables = [
+        ("BASE", base.as_str()),
+        ("JOB", context.job_name.as_str()),
+        ("TASKGROUP", group.as_str()),
+        ("TASK", task_label),
+    ];
     let name = interpolate_name(&name, &variables);
     let namespace = match (provider.as_str(), consul_namespace) {
         ("nomad", _) => context.namespace.clone(),
@@ -47,7 +51,11 @@ pub(super) fn service(
         (_, namespace) => namespace.into(),
     };
     let task_name = if task_name.is_empty() { task.unwrap_or_default().to_owned() } else { task_name };
-    let checks = checks.unwrap_or_default().into_iter().map(|submitted| check(submitted, &name, &task_name)).collect();
+    let checks = checks
+        .unwrap_or_default()
+        .into_iter()
+        .map(|submitted| canonicalize_check(submitted, &name, &task_name))
+        .collect();
     Service {
         address,
         address_mode,
@@ -82,14 +90,14 @@ fn interpolate_name(submitted: &str, variables: &[(&str, &str)]) -> String {
         });
         // Stop expanding a name that is already far too long; admission will reject it.
         match replacement.filter(|_| name.len() < 1024) {
-            Some(pieces) => name.extend(pieces),
+            Some(segments) => name.extend(segments),
             None => name.extend(["${", part]),
         }
     }
     name
 }
 
-fn check(submitted: spec::ServiceCheck, service: &str, task: &str) -> ServiceCheck {
+fn canonicalize_check(submitted: spec::ServiceCheck, service: &str, task: &str) -> ServiceCheck {
     let spec::ServiceCheck {
         name,
         kind,

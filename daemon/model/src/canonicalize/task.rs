@@ -10,7 +10,7 @@ use crate::value::{Duration, Text};
 /// The audience of the identity that every task has.
 const AUDIENCE: &str = "nomadproject.io";
 
-pub(super) fn task(
+pub(super) fn canonicalize_task(
     submitted: spec::Task,
     context: &JobContext,
     group_name: &Text,
@@ -53,7 +53,7 @@ pub(super) fn task(
     let consul_namespace = consul.as_ref().map_or(consul_namespace, |consul| consul.namespace.as_str()).to_owned();
     let services = services.unwrap_or_default().into_iter();
     let services = services
-        .map(|submitted| service::service(submitted, context, group_name, Some(&name), &consul_namespace))
+        .map(|submitted| service::canonicalize_service(submitted, context, group_name, Some(&name), &consul_namespace))
         .collect();
     let name: Text = name.into();
     let scaling_policies = scaling_policies.unwrap_or_default().into_iter();
@@ -61,7 +61,7 @@ pub(super) fn task(
         .map(|submitted| {
             let target =
                 [("Namespace", &context.namespace), ("Job", &context.job_id), ("Group", group_name), ("Task", &name)];
-            group::scaling_policy(submitted, 0, &target)
+            group::canonicalize_scaling_policy(submitted, 0, &target)
         })
         .collect();
     Task {

@@ -38,7 +38,7 @@ pub fn annotate(diff: &mut JobDiff, annotations: Option<&PlanAnnotations>) {
 }
 
 fn annotate_count(field: &mut FieldDiff) {
-    let grows = match field.kind.as_str() {
+    let increases = match field.kind.as_str() {
         "Added" => true,
         "Deleted" => false,
         "Edited" => {
@@ -47,7 +47,7 @@ fn annotate_count(field: &mut FieldDiff) {
         }
         _ => return,
     };
-    field.annotations = vec![if grows { CREATE } else { DESTROY }.to_owned()];
+    field.annotations = vec![if increases { CREATE } else { DESTROY }.to_owned()];
 }
 
 /// `with_group` is whether the task is added or removed with its group. This is coarser than `update::tasks_updated`, as in
@@ -57,13 +57,13 @@ fn annotate_task(task: &mut TaskDiff, with_group: bool) {
         "None" => return,
         "Added" if with_group => CREATE,
         "Deleted" if with_group => DESTROY,
-        _ if replaces(task) => REPLACE,
+        _ if is_destructive(task) => REPLACE,
         _ => IN_PLACE,
     };
     task.annotations = vec![annotation.to_owned()];
 }
 
-fn replaces(task: &TaskDiff) -> bool {
+fn is_destructive(task: &TaskDiff) -> bool {
     let differs = |field: &&FieldDiff| field.kind != "None";
     task.fields.iter().filter(differs).any(|field| field.name != "KillTimeout")
         || task.objects.iter().filter(|object| object.kind != "None").any(|object| match object.name.as_str() {

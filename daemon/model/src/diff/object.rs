@@ -48,35 +48,35 @@ impl From<Kind> for String {
 }
 
 /// Returns `Edited` if the sides differ, and `None` otherwise.
-pub(super) fn edited(differs: bool) -> Kind {
+pub(super) fn edited_if(differs: bool) -> Kind {
     if differs { Kind::Edited } else { Kind::None }
 }
 
 /// The fields of a block as strings, by name.
-pub(super) type Flat = BTreeMap<String, String>;
+pub(super) type FlatFields = BTreeMap<String, String>;
 
 /// Fields that are string maps, which are shown per key.
-const MAPS: &[&str] =
+const MAP_FIELDS: &[&str] =
     &["Meta", "Env", "CanaryMeta", "TaggedAddresses", "GetterOptions", "GetterHeaders", "Target", "Args"];
 
 /// Flattens the scalar fields of a block. Lists, nested blocks and absent fields are omitted.
-pub(super) fn flatten<T: Serialize>(block: Option<&T>, skip: &[&str]) -> Flat {
-    let mut flat = Flat::new();
+pub(super) fn flatten<T: Serialize>(block: Option<&T>, skip: &[&str]) -> FlatFields {
+    let mut flat = FlatFields::new();
     let Some(Ok(Value::Object(fields))) = block.map(serde_json::to_value) else { return flat };
     for (name, value) in fields {
         if skip.contains(&name.as_str()) {
             continue;
         }
         match value {
-            Value::Object(map) if MAPS.contains(&name.as_str()) => {
+            Value::Object(map) if MAP_FIELDS.contains(&name.as_str()) => {
                 for (key, value) in map {
-                    if let Some(text) = text(&value) {
+                    if let Some(text) = scalar_text(&value) {
                         flat.insert(format!("{name}[{key}]"), text);
                     }
                 }
             }
             value => {
-                if let Some(text) = text(&value) {
+                if let Some(text) = scalar_text(&value) {
                     flat.insert(name, text);
                 }
             }
@@ -85,7 +85,7 @@ pub(super) fn flatten<T: Serialize>(block: Option<&T>, skip: &[&str]) -> Flat {
     flat
 }
 
-fn text(value: &Value) -> Option<String> {
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
@@ -94,8 +94,8 @@ fn text(value: &Value) -> Option<String> {
 }
 
 /// Flattens a free-form map recursively: `args[0]`, `labels[0][name]`.
-pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> Flat {
-    fn walk(path: String, value: &Value, flat: &mut Flat) {
+pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> FlatFields {
+    fn walk(path: String, value: &Value, flat: &mut FlatFields) {
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
@@ -108,11 +108,11 @@ pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> Flat {
                 }
             }
             value => {
-                flat.insert(path, text(value).unwrap_or_else(|| "nil".into()));
+                flat.insert(path, scalar_text(value).unwrap_or_else(|| "nil".into()));
             }
         }
     }
-    let mut flat = Flat::new();
+    let mut flat = FlatFields::new();
     for (name, value) in map {
         walk(name.clone(), value, &mut flat);
     }
@@ -120,17 +120,17 @@ pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> Flat {
 }
 
 /// The changed fields, sorted by name. `Detail::Context` includes unchanged ones.
-pub(super) fn fields(old: &Flat, new: &Flat, detail: Detail) -> Vec<FieldDiff> {
+pub(super) fn diff_fields(old: &FlatFields, new: &FlatFields, detail: Detail) -> Vec<FieldDiff> {
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let side = |flat: &Flat, name| flat.get(name).cloned().unwrap_or_default();
+    let side = |flat: &FlatFields, name| flat.get(name).cloned().unwrap_or_default();
     names
         .into_iter()
-        .map(|name| field(name, side(old, name), side(new, name)))
+        .map(|name| diff_field(name, side(old, name), side(new, name)))
         .filter(|field| detail == Detail::Context || field.kind != Kind::None.as_str())
         .collect()
 }
 
-fn field(name: &str, old: String, new: String) -> FieldDiff {
+fn diff_field(name: &str, old: String, new: String) -> FieldDiff {
     let kind = match (old.as_str(), new.as_str()) {
         (old, new) if old == new => Kind::None,
         ("", _) => Kind::Added,
@@ -141,15 +141,15 @@ fn field(name: &str, old: String, new: String) -> FieldDiff {
 }
 
 /// Diffs a set of strings, with one field per string.
-pub(super) fn string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Detail) -> Option<ObjectDiff> {
+pub(super) fn diff_string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Detail) -> Option<ObjectDiff> {
     let side =
         |strings: &[T]| -> BTreeSet<String> { strings.iter().map(|string| string.as_ref().to_owned()).collect() };
     let (old, new) = (side(old), side(new));
     let mut fields: Vec<FieldDiff> =
-        new.difference(&old).map(|string| field(name, String::new(), string.clone())).collect();
+        new.difference(&old).map(|string| diff_field(name, String::new(), string.clone())).collect();
     let added = !fields.is_empty();
     let deleted: Vec<FieldDiff> =
-        old.difference(&new).map(|string| field(name, string.clone(), String::new())).collect();
+        old.difference(&new).map(|string| diff_field(name, string.clone(), String::new())).collect();
     let kind = match (added, !deleted.is_empty()) {
         (false, false) => return None,
         (true, false) => Kind::Added,
@@ -158,28 +158,28 @@ pub(super) fn string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail
     };
     fields.extend(deleted);
     if detail == Detail::Context {
-        fields.extend(old.intersection(&new).map(|string| field(name, string.clone(), string.clone())));
+        fields.extend(old.intersection(&new).map(|string| diff_field(name, string.clone(), string.clone())));
     }
     fields.sort_by(field_order);
     Some(ObjectDiff { fields, name: name.to_owned(), objects: Vec::new(), kind: kind.into() })
 }
 
 /// Diffs a block of scalar fields. Returns `None` if none changed.
-pub(super) fn scalar_block<T: Serialize>(
+pub(super) fn diff_scalar_block<T: Serialize>(
     name: &str,
     old: Option<&T>,
     new: Option<&T>,
     skip: &[&str],
     detail: Detail,
 ) -> Option<ObjectDiff> {
-    from_flat(name, &flatten(old, skip), &flatten(new, skip), detail)
+    diff_flat(name, &flatten(old, skip), &flatten(new, skip), detail)
 }
 
-/// Like `scalar_block`, for fields that are already flattened.
-pub(super) fn from_flat(name: &str, old: &Flat, new: &Flat, detail: Detail) -> Option<ObjectDiff> {
-    let fields = fields(old, new, detail);
-    let any = |kind: Kind| fields.iter().any(|field| field.kind == kind.as_str());
-    let kind = match (any(Kind::Edited), any(Kind::Added), any(Kind::Deleted)) {
+/// Like `diff_scalar_block`, for fields that are already flattened.
+pub(super) fn diff_flat(name: &str, old: &FlatFields, new: &FlatFields, detail: Detail) -> Option<ObjectDiff> {
+    let fields = diff_fields(old, new, detail);
+    let has_kind = |kind: Kind| fields.iter().any(|field| field.kind == kind.as_str());
+    let kind = match (has_kind(Kind::Edited), has_kind(Kind::Added), has_kind(Kind::Deleted)) {
         (true, ..) | (_, true, true) => Kind::Edited,
         (_, true, false) => Kind::Added,
         (_, false, true) => Kind::Deleted,
@@ -189,7 +189,7 @@ pub(super) fn from_flat(name: &str, old: &Flat, new: &Flat, detail: Detail) -> O
 }
 
 /// Diffs a block with nested blocks. Returns `None` if the two sides are equal.
-pub(super) fn block<T: Serialize + PartialEq>(
+pub(super) fn diff_block<T: Serialize + PartialEq>(
     name: &str,
     old: Option<&T>,
     new: Option<&T>,
@@ -200,17 +200,17 @@ pub(super) fn block<T: Serialize + PartialEq>(
     if old == new {
         return None;
     }
-    let fields = fields(&flatten(old, skip), &flatten(new, skip), detail);
+    let fields = diff_fields(&flatten(old, skip), &flatten(new, skip), detail);
     Some(ObjectDiff { fields, name: name.to_owned(), objects, kind: Kind::from_sides(old, new).into() })
 }
 
 /// Diffs an unordered list of blocks with scalar fields.
-pub(super) fn set<T: Serialize + PartialEq>(name: &str, old: &[T], new: &[T], detail: Detail) -> Vec<ObjectDiff> {
-    set_of_blocks(old, new, |old, new| scalar_block(name, old, new, &[], detail))
+pub(super) fn diff_set<T: Serialize + PartialEq>(name: &str, old: &[T], new: &[T], detail: Detail) -> Vec<ObjectDiff> {
+    diff_set_with(old, new, |old, new| diff_scalar_block(name, old, new, &[], detail))
 }
 
-/// Like `set`. `compare` is called with a single side for each added or removed block.
-pub(super) fn set_of_blocks<T: Serialize + PartialEq>(
+/// Like `diff_set`. `compare` is called with a single side for each added or removed block.
+pub(super) fn diff_set_with<T: Serialize + PartialEq>(
     old: &[T],
     new: &[T],
     compare: impl Fn(Option<&T>, Option<&T>) -> Option<ObjectDiff>,
@@ -231,7 +231,7 @@ pub(super) fn set_of_blocks<T: Serialize + PartialEq>(
 }
 
 /// Diffs a list of blocks, matching them by `key`.
-pub(super) fn named_blocks<T, K: Ord>(
+pub(super) fn diff_keyed_blocks<T, K: Ord>(
     old: &[T],
     new: &[T],
     key: impl Fn(&T) -> K,

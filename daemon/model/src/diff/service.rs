@@ -1,56 +1,56 @@
 //! Diffs of services and their checks.
 
-use super::object::{block, named_blocks, scalar_block, string_set};
+use super::object::{diff_block, diff_keyed_blocks, diff_scalar_block, diff_string_set};
 use super::{Detail, list_field, task};
 use crate::plan::ObjectDiff;
 use crate::service::{Service, ServiceCheck};
 use crate::spec::ConsulConnect;
 
 /// Matches services by name and port. If each side has exactly one, they are compared regardless of name.
-pub(super) fn services(old: &[Service], new: &[Service], detail: Detail) -> Vec<ObjectDiff> {
+pub(super) fn diff_services(old: &[Service], new: &[Service], detail: Detail) -> Vec<ObjectDiff> {
     if let ([old], [new]) = (old, new) {
-        return service(Some(old), Some(new), detail).into_iter().collect();
+        return diff_service(Some(old), Some(new), detail).into_iter().collect();
     }
-    named_blocks(
+    diff_keyed_blocks(
         old,
         new,
         |service| (service.name.clone(), service.port_label.clone()),
-        |old, new| service(old, new, detail),
+        |old, new| diff_service(old, new, detail),
     )
 }
 
-fn service(old: Option<&Service>, new: Option<&Service>, detail: Detail) -> Option<ObjectDiff> {
+fn diff_service(old: Option<&Service>, new: Option<&Service>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(string_set(
+    objects.extend(diff_string_set(
         "CanaryTags",
         list_field(old, |service| &service.canary_tags),
         list_field(new, |service| &service.canary_tags),
         detail,
     ));
-    objects.extend(string_set(
+    objects.extend(diff_string_set(
         "Tags",
         list_field(old, |service| &service.tags),
         list_field(new, |service| &service.tags),
         detail,
     ));
-    objects.extend(named_blocks(
+    objects.extend(diff_keyed_blocks(
         list_field(old, |service| &service.checks),
         list_field(new, |service| &service.checks),
         |check| check.name.clone(),
-        |old, new| check(old, new, detail),
+        |old, new| diff_check(old, new, detail),
     ));
     let connect = |service: Option<&Service>| service.and_then(|service| service.connect.clone());
-    objects.extend(connect_diff(connect(old).as_ref(), connect(new).as_ref(), detail));
+    objects.extend(diff_connect(connect(old).as_ref(), connect(new).as_ref(), detail));
     let identity = |service: Option<&Service>| service.and_then(|service| service.identity.clone());
-    objects.extend(task::identity(identity(old).as_ref(), identity(new).as_ref(), detail));
+    objects.extend(task::diff_identity(identity(old).as_ref(), identity(new).as_ref(), detail));
     let weights = |service: Option<&Service>| service.and_then(|service| service.weights.clone());
-    objects.extend(scalar_block("Weights", weights(old).as_ref(), weights(new).as_ref(), &[], detail));
-    block("Service", old, new, &[], objects, detail)
+    objects.extend(diff_scalar_block("Weights", weights(old).as_ref(), weights(new).as_ref(), &[], detail));
+    diff_block("Service", old, new, &[], objects, detail)
 }
 
-fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail) -> Option<ObjectDiff> {
+fn diff_check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(string_set(
+    objects.extend(diff_string_set(
         "Args",
         list_field(old, |check| &check.args),
         list_field(new, |check| &check.args),
@@ -65,7 +65,7 @@ fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail)
             let values_in = |header: &std::collections::BTreeMap<String, Vec<String>>| {
                 header.get(name).cloned().unwrap_or_default()
             };
-            lines.extend(string_set(name, &values_in(&old_header), &values_in(&new_header), detail));
+            lines.extend(diff_string_set(name, &values_in(&old_header), &values_in(&new_header), detail));
         }
         let present = |header: &std::collections::BTreeMap<String, Vec<String>>| (!header.is_empty()).then_some(());
         objects.push(ObjectDiff {
@@ -76,16 +76,16 @@ fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail)
         });
     }
     let restart = |check: Option<&ServiceCheck>| check.and_then(|check| check.check_restart.clone());
-    objects.extend(scalar_block("CheckRestart", restart(old).as_ref(), restart(new).as_ref(), &[], detail));
-    block("Check", old, new, &[], objects, detail)
+    objects.extend(diff_scalar_block("CheckRestart", restart(old).as_ref(), restart(new).as_ref(), &[], detail));
+    diff_block("Check", old, new, &[], objects, detail)
 }
 
 /// Registration rejects Connect, so this shows only the block's presence and its scalar fields.
-fn connect_diff(old: Option<&ConsulConnect>, new: Option<&ConsulConnect>, detail: Detail) -> Option<ObjectDiff> {
+fn diff_connect(old: Option<&ConsulConnect>, new: Option<&ConsulConnect>, detail: Detail) -> Option<ObjectDiff> {
     let sidecar = |connect: Option<&ConsulConnect>| connect.and_then(|connect| connect.sidecar_service.clone());
     let task = |connect: Option<&ConsulConnect>| connect.and_then(|connect| connect.sidecar_task.clone());
     let mut objects = Vec::new();
-    objects.extend(block("SidecarService", sidecar(old).as_ref(), sidecar(new).as_ref(), &[], Vec::new(), detail));
-    objects.extend(block("SidecarTask", task(old).as_ref(), task(new).as_ref(), &[], Vec::new(), detail));
-    block("ConsulConnect", old, new, &[], objects, detail)
+    objects.extend(diff_block("SidecarService", sidecar(old).as_ref(), sidecar(new).as_ref(), &[], Vec::new(), detail));
+    objects.extend(diff_block("SidecarTask", task(old).as_ref(), task(new).as_ref(), &[], Vec::new(), detail));
+    diff_block("ConsulConnect", old, new, &[], objects, detail)
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    Kind, block, edited, fields, flatten, flatten_deep, from_flat, index_by, named_blocks, scalar_block, set,
-    set_of_blocks, string_set,
+    Kind, diff_block, diff_fields, diff_flat, diff_keyed_blocks, diff_scalar_block, diff_set, diff_set_with,
+    diff_string_set, edited_if, flatten, flatten_deep, index_by,
 };
 use super::{Detail, group, list_field, service};
 use crate::plan::{ObjectDiff, TaskDiff};
@@ -14,36 +14,36 @@ use crate::task::{Task, TaskArtifact, Template, Vault};
 use crate::value::Text;
 
 /// Diffs tasks, matched and sorted by name. Unchanged tasks have the type `None`.
-pub(super) fn tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<TaskDiff> {
+pub(super) fn diff_tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<TaskDiff> {
     let (old, new) = (index_by(old, |task| task.name.clone()), index_by(new, |task| task.name.clone()));
     let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
-    names.into_iter().map(|name| task(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
+    names.into_iter().map(|name| diff_task(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
 }
 
-fn task(name: &Text, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
+fn diff_task(name: &Text, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
     let kind = match Kind::from_sides(old, new) {
-        Kind::Edited => edited(old != new),
+        Kind::Edited => edited_if(old != new),
         kind => kind,
     };
     let mut diff = TaskDiff { name: name.to_string(), kind: kind.into(), ..TaskDiff::default() };
     if kind != Kind::None {
-        diff.fields = fields(&flatten(old, &["Name"]), &flatten(new, &["Name"]), Detail::Changed);
-        diff.objects = objects(old, new, detail);
+        diff.fields = diff_fields(&flatten(old, &["Name"]), &flatten(new, &["Name"]), Detail::Changed);
+        diff.objects = diff_task_objects(old, new, detail);
     }
     diff
 }
 
-fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<ObjectDiff> {
+fn diff_task_objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<ObjectDiff> {
     let mut objects = Vec::new();
     macro_rules! optional {
         ($name:literal, $field:ident) => {
             let (old, new) = (old.and_then(|task| task.$field.as_ref()), new.and_then(|task| task.$field.as_ref()));
-            objects.extend(scalar_block($name, old, new, &[], detail));
+            objects.extend(diff_scalar_block($name, old, new, &[], detail));
         };
     }
     macro_rules! list {
         ($name:literal, $field:ident) => {
-            objects.extend(set(
+            objects.extend(diff_set(
                 $name,
                 list_field(old, |task| &task.$field),
                 list_field(new, |task| &task.$field),
@@ -54,7 +54,7 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
     list!("Constraint", constraints);
     list!("Affinity", affinities);
     let config = |task: Option<&Task>| task.map(|task| flatten_deep(&task.config)).unwrap_or_default();
-    let config = from_flat("Config", &config(old), &config(new), detail).map(|mut config| {
+    let config = diff_flat("Config", &config(old), &config(new), detail).map(|mut config| {
         // A configuration that is present on both sides counts as edited, even if a key was only added.
         if old.is_some_and(|task| !task.config.is_empty()) && new.is_some_and(|task| !task.config.is_empty()) {
             config.kind = Kind::Edited.into();
@@ -62,11 +62,11 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
         config
     });
     objects.extend(config);
-    objects.extend(resources(old.map(|task| &task.resources), new.map(|task| &task.resources), detail));
+    objects.extend(diff_resources(old.map(|task| &task.resources), new.map(|task| &task.resources), detail));
     let (old_block, new_block) = (old.map(|task| &task.log_config), new.map(|task| &task.log_config));
-    objects.extend(scalar_block("LogConfig", old_block, new_block, &[], detail));
+    objects.extend(diff_scalar_block("LogConfig", old_block, new_block, &[], detail));
     if let (Some(old), Some(new)) = (old, new) {
-        objects.extend(scalar_block(
+        objects.extend(diff_scalar_block(
             "RestartPolicy",
             old.restart_policy.as_ref(),
             new.restart_policy.as_ref(),
@@ -78,39 +78,39 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
     optional!("DispatchPayload", dispatch_payload);
     optional!("CSIPluginConfig", csi_plugin_config);
     optional!("Consul", consul);
-    objects.extend(set_of_blocks(
+    objects.extend(diff_set_with(
         list_field(old, |task| &task.artifacts),
         list_field(new, |task| &task.artifacts),
-        |old: Option<&TaskArtifact>, new| block("Artifact", old, new, &[], Vec::new(), detail),
+        |old: Option<&TaskArtifact>, new| diff_block("Artifact", old, new, &[], Vec::new(), detail),
     ));
-    objects.extend(service::services(
+    objects.extend(service::diff_services(
         list_field(old, |task| &task.services),
         list_field(new, |task| &task.services),
         detail,
     ));
     let vault = |task: Option<&Task>| task.and_then(|task| task.vault.clone());
-    objects.extend(vault_diff(vault(old).as_ref(), vault(new).as_ref(), detail));
-    objects.extend(set_of_blocks(
+    objects.extend(diff_vault(vault(old).as_ref(), vault(new).as_ref(), detail));
+    objects.extend(diff_set_with(
         list_field(old, |task| &task.templates),
         list_field(new, |task| &task.templates),
-        |old, new| template(old, new, detail),
+        |old, new| diff_template(old, new, detail),
     ));
     list!("VolumeMount", volume_mounts);
-    objects.extend(named_blocks(
+    objects.extend(diff_keyed_blocks(
         list_field(old, |task| &task.scaling_policies),
         list_field(new, |task| &task.scaling_policies),
         |policy| policy.kind.clone(),
-        |old, new| group::scaling_diff(old, new, detail),
+        |old, new| group::diff_scaling(old, new, detail),
     ));
     let default_identity = |task: Option<&Task>| task.and_then(|task| task.identity.clone());
-    objects.extend(identity(default_identity(old).as_ref(), default_identity(new).as_ref(), detail));
-    objects.extend(named_blocks(
+    objects.extend(diff_identity(default_identity(old).as_ref(), default_identity(new).as_ref(), detail));
+    objects.extend(diff_keyed_blocks(
         list_field(old, |task| &task.identities),
         list_field(new, |task| &task.identities),
         |identity| identity.name.clone(),
-        |old, new| identity(old, new, detail),
+        |old, new| diff_identity(old, new, detail),
     ));
-    objects.extend(named_blocks(
+    objects.extend(diff_keyed_blocks(
         list_field(old, |task| &task.actions),
         list_field(new, |task| &task.actions),
         |action| action.name.clone(),
@@ -118,65 +118,75 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
             let arguments = |action: Option<&crate::spec::Action>| {
                 action.and_then(|action| action.args.clone()).unwrap_or_default()
             };
-            let children = string_set("Args", &arguments(old), &arguments(new), detail);
-            block("Action", old, new, &[], children.into_iter().collect(), detail)
+            let children = diff_string_set("Args", &arguments(old), &arguments(new), detail);
+            diff_block("Action", old, new, &[], children.into_iter().collect(), detail)
         },
     ));
-    objects.extend(named_blocks(
+    objects.extend(diff_keyed_blocks(
         list_field(old, |task| &task.secrets),
         list_field(new, |task| &task.secrets),
         |secret| secret.name.clone(),
-        |old, new| block("Secret", old, new, &[], Vec::new(), detail),
+        |old, new| diff_block("Secret", old, new, &[], Vec::new(), detail),
     ));
     let cron =
         |task: Option<&Task>| task.and_then(|task| task.schedule.as_ref()).and_then(|schedule| schedule.cron.clone());
-    objects.extend(scalar_block("Schedule", cron(old).as_ref(), cron(new).as_ref(), &[], detail));
+    objects.extend(diff_scalar_block("Schedule", cron(old).as_ref(), cron(new).as_ref(), &[], detail));
     objects
 }
 
-fn resources(old: Option<&Resources>, new: Option<&Resources>, detail: Detail) -> Option<ObjectDiff> {
+fn diff_resources(old: Option<&Resources>, new: Option<&Resources>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(group::networks(
+    objects.extend(group::diff_networks(
         list_field(old, |requested| &requested.networks),
         list_field(new, |requested| &requested.networks),
         detail,
     ));
-    objects.extend(set_of_blocks(
+    objects.extend(diff_set_with(
         list_field(old, |requested| &requested.devices),
         list_field(new, |requested| &requested.devices),
         |old, new| {
-            let mut children = set("Constraint", list_field(old, constraints), list_field(new, constraints), detail);
-            children.extend(set("Affinity", list_field(old, affinities), list_field(new, affinities), detail));
-            block("Device", old, new, &[], children, detail)
+            let mut children = diff_set(
+                "Constraint",
+                list_field(old, device_constraints),
+                list_field(new, device_constraints),
+                detail,
+            );
+            children.extend(diff_set(
+                "Affinity",
+                list_field(old, device_affinities),
+                list_field(new, device_affinities),
+                detail,
+            ));
+            diff_block("Device", old, new, &[], children, detail)
         },
     ));
     let numa = |requested: Option<&Resources>| requested.and_then(|requested| requested.numa.clone());
-    objects.extend(scalar_block("NUMA", numa(old).as_ref(), numa(new).as_ref(), &[], detail));
-    block("Resources", old, new, &[], objects, detail)
+    objects.extend(diff_scalar_block("NUMA", numa(old).as_ref(), numa(new).as_ref(), &[], detail));
+    diff_block("Resources", old, new, &[], objects, detail)
 }
 
-fn constraints(device: &RequestedDevice) -> &Vec<crate::spec::Constraint> {
+fn device_constraints(device: &RequestedDevice) -> &Vec<crate::spec::Constraint> {
     &device.constraints
 }
 
-fn affinities(device: &RequestedDevice) -> &Vec<crate::group::Affinity> {
+fn device_affinities(device: &RequestedDevice) -> &Vec<crate::group::Affinity> {
     &device.affinities
 }
 
-fn vault_diff(old: Option<&Vault>, new: Option<&Vault>, detail: Detail) -> Option<ObjectDiff> {
-    let policies = string_set(
+fn diff_vault(old: Option<&Vault>, new: Option<&Vault>, detail: Detail) -> Option<ObjectDiff> {
+    let policies = diff_string_set(
         "Policies",
         list_field(old, |vault| &vault.policies),
         list_field(new, |vault| &vault.policies),
         detail,
     );
-    block("Vault", old, new, &[], policies.into_iter().collect(), detail)
+    diff_block("Vault", old, new, &[], policies.into_iter().collect(), detail)
 }
 
-fn template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> Option<ObjectDiff> {
+fn diff_template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> Option<ObjectDiff> {
     let script = |template: Option<&Template>| template.and_then(|template| template.change_script.clone());
     let (old_script, new_script) = (script(old), script(new));
-    let arguments = string_set(
+    let arguments = diff_string_set(
         "Args",
         list_field(old_script.as_ref(), |script| &script.args),
         list_field(new_script.as_ref(), |script| &script.args),
@@ -184,8 +194,8 @@ fn template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> O
     );
     let wait = |template: Option<&Template>| template.and_then(|template| template.wait.clone());
     let mut objects = Vec::new();
-    objects.extend(scalar_block("Wait", wait(old).as_ref(), wait(new).as_ref(), &[], detail));
-    objects.extend(block(
+    objects.extend(diff_scalar_block("Wait", wait(old).as_ref(), wait(new).as_ref(), &[], detail));
+    objects.extend(diff_block(
         "ChangeScript",
         old_script.as_ref(),
         new_script.as_ref(),
@@ -193,17 +203,17 @@ fn template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> O
         arguments.into_iter().collect(),
         detail,
     ));
-    block("Template", old, new, &[], objects, detail)
+    diff_block("Template", old, new, &[], objects, detail)
 }
 
 /// Diffs an identity of a task or a service.
-pub(super) fn identity(
+pub(super) fn diff_identity(
     old: Option<&WorkloadIdentity>,
     new: Option<&WorkloadIdentity>,
     detail: Detail,
 ) -> Option<ObjectDiff> {
     let audience = |identity: Option<&WorkloadIdentity>| identity.and_then(|identity| identity.audience.clone());
     let audience =
-        string_set("Audience", &audience(old).unwrap_or_default(), &audience(new).unwrap_or_default(), detail);
-    block("Identity", old, new, &[], audience.into_iter().collect(), detail)
+        diff_string_set("Audience", &audience(old).unwrap_or_default(), &audience(new).unwrap_or_default(), detail);
+    diff_block("Identity", old, new, &[], audience.into_iter().collect(), detail)
 }

@@ -18,10 +18,10 @@ const MAX_NAME_BYTES: usize = 1024;
 
 /// A job with a name that is too long.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{start:?}… in the job is {length} bytes long; the limit for a name is {MAX_NAME_BYTES}")]
+#[error("{prefix:?}… in the job is {length} bytes long; the limit for a name is {MAX_NAME_BYTES}")]
 pub struct NameTooLong {
     /// The start of the name.
-    pub start: String,
+    pub prefix: String,
     /// Its length in bytes.
     pub length: usize,
 }
@@ -74,7 +74,7 @@ impl Job {
         });
         let mut names = job_names.into_iter().chain(group_names).chain(task_names).chain(service_names).flatten();
         match names.find(|name| name.len() > MAX_NAME_BYTES) {
-            Some(name) => Err(NameTooLong { start: name.chars().take(32).collect(), length: name.len() }),
+            Some(name) => Err(NameTooLong { prefix: name.chars().take(32).collect(), length: name.len() }),
             None => Ok(()),
         }
     }

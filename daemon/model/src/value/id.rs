@@ -87,7 +87,7 @@ pub enum InvalidId {
     Length,
     /// A non-hexadecimal character, or a misplaced dash.
     #[error("invalid UUID {0:?}")]
-    Form(String),
+    Malformed(String),
 }
 
 fn write_uuid(bytes: [u8; 16], f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -115,7 +115,7 @@ fn parse_uuid(text: &str) -> Result<[u8; 16], InvalidId> {
     if text.len() != 36 {
         return Err(InvalidId::Length);
     }
-    let invalid = || InvalidId::Form(text.to_owned());
+    let invalid = || InvalidId::Malformed(text.to_owned());
     let mut bytes = [0; 16];
     let mut nibbles = 0;
     for (position, c) in text.bytes().enumerate() {

@@ -63,13 +63,14 @@ impl Duration {
                 "h" => 3_600_000_000_000,
                 _ => return Err(invalid()),
             };
-            let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-            if whole.is_empty() && fraction.is_empty() || number.matches('.').count() > 1 {
+            let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
+            if integer_part.is_empty() && fraction.is_empty() || number.matches('.').count() > 1 {
                 return Err(invalid());
             }
-            if !whole.is_empty() {
-                let whole = whole.parse::<i128>().map_err(|_| invalid())?.checked_mul(scale).ok_or_else(invalid)?;
-                total = total.saturating_add(whole);
+            if !integer_part.is_empty() {
+                let integer_part =
+                    integer_part.parse::<i128>().map_err(|_| invalid())?.checked_mul(scale).ok_or_else(invalid)?;
+                total = total.saturating_add(integer_part);
             }
             let mut digit_scale = scale;
             for digit in fraction.bytes() {
@@ -160,7 +161,7 @@ impl Field for Duration {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub i64);
 
-const NANOS: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 impl Time {
     /// Nanoseconds since 1970.
@@ -180,7 +181,7 @@ impl Time {
         if self.0 == 0 {
             return "0001-01-01T00:00:00Z".to_owned();
         }
-        let (seconds, nanos) = (self.0.div_euclid(NANOS), self.0.rem_euclid(NANOS));
+        let (seconds, nanos) = (self.0.div_euclid(NANOS_PER_SECOND), self.0.rem_euclid(NANOS_PER_SECOND));
         let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
         let (year, month, day) = civil_from_days(days);
         let mut text =
@@ -210,7 +211,7 @@ impl Time {
         let mut nanos = 0;
         if bytes[position] == b'.' {
             position += 1;
-            let mut scale = NANOS;
+            let mut scale = NANOS_PER_SECOND;
             while position < bytes.len() && bytes[position].is_ascii_digit() {
                 scale /= 10;
                 nanos += i64::from(bytes[position] - b'0') * scale;
@@ -229,7 +230,7 @@ impl Time {
             return Some(Self(0));
         }
         let seconds = days_from_civil(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second - offset * 60;
-        seconds.checked_mul(NANOS)?.checked_add(nanos).map(Self)
+        seconds.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos).map(Self)
     }
 }
 
@@ -295,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_and_print_as_in_go() {
+    fn durations_parse_and_format_as_in_go() {
         for (text, nanos, printed) in [
             ("30s", 30_000_000_000, "30s"),
             ("1h10m", 4_200_000_000_000, "1h10m0s"),
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn times_survive_the_api_and_the_calendar() {
+    fn times_round_trip_through_rfc3339() {
         for text in
             ["2026-11-21T03:11:00.807485206Z", "2026-11-21T03:02:10Z", "2024-02-29T23:59:59Z", "0001-01-01T00:00:00Z"]
         {

@@ -132,7 +132,7 @@ pub fn parse_capacity(text: &str) -> Option<i64> {
     let unit = unit.trim_start();
     let unit = unit.strip_suffix('b').unwrap_or(unit);
     let (prefix, base) = unit.strip_suffix('i').filter(|p| !p.is_empty()).map_or((unit, 1000f64), |p| (p, 1024f64));
-    let power = ["", "k", "m", "g", "t", "p", "e"].iter().position(|known| *known == prefix)?;
+    let power = ["", "k", "m", "g", "t", "p", "e"].iter().position(|candidate| *candidate == prefix)?;
     let bytes = number.parse::<f64>().ok()? * base.powi(i32::try_from(power).ok()?);
     (bytes < i64::MAX as f64).then_some(bytes as i64)
 }
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_resolved_per_allocation() {
+    fn source_is_resolved_per_allocation() {
         let request =
             |source: &str, per_alloc| VolumeRequest { source: source.into(), per_alloc, ..Default::default() };
         assert_eq!(request("es-${NOMAD_ALLOC_INDEX}", false).source_for(2), "es-2");

@@ -7,7 +7,7 @@ use serde_json::Value;
 /// The request and response JSON of one exchange, with `null` for an empty body.
 ///
 /// Returns `None` if the recordings are missing. With CI=true they are required.
-pub fn exchange(path: &str) -> Option<(Value, Value)> {
+pub fn read_exchange(path: &str) -> Option<(Value, Value)> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/peer/http").join(path);
     let Ok(text) = std::fs::read_to_string(&file) else {
         assert!(std::env::var("CI").as_deref() != Ok("true"), "required when CI=true: {}", file.display());

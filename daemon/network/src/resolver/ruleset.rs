@@ -18,7 +18,7 @@ const PRIORITY: i32 = -110;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
     /// Every name server; never empty in a script.
-    pub listed: BTreeSet<Ipv4Addr>,
+    pub all: BTreeSet<Ipv4Addr>,
     /// The servers that are listed first for some bridge allocation.
     pub first_on_bridge: BTreeSet<Ipv4Addr>,
 }
@@ -32,32 +32,32 @@ pub fn host_address(file: &Path) -> Ipv4Addr {
 
 /// The input for `nft --interactive`: one line that creates the table atomically, and one that lists it.
 pub fn script(config: &Config, servers: &Servers) -> String {
-    let Servers { listed, first_on_bridge } = servers;
+    let Servers { all, first_on_bridge } = servers;
     // The sets only grow, so their size distinguishes a table from the one that it replaces.
-    let table = format!("ip nomadd_dns_{}_{}", config.host_port, listed.len() + first_on_bridge.len());
+    let table = format!("ip nomadd_dns_{}_{}", config.host_port, all.len() + first_on_bridge.len());
     let on_host = Chain {
         hook: "output",
-        from: String::new(),
-        first: destinations(&[host_address(&config.file)].into()),
+        source_match: String::new(),
+        first_server_match: destination_match(&[host_address(&config.file)].into()),
         // The agent's own socket may reuse the port that a task's socket has just released.
-        others: format!("{} ip ttl != {}", destinations(listed), config.forwarded_ttl),
-        socket: ("inet_service", "udp sport"),
+        other_servers_match: format!("{} ip ttl != {}", destination_match(all), config.forwarded_ttl),
+        socket_key: ("inet_service", "udp sport"),
         target: format!("127.0.0.1:{}", config.host_port),
     };
     let bridge = config.bridge.as_ref().filter(|_| !first_on_bridge.is_empty());
-    let on_bridge = bridge.map(|BridgeTarget { device, gateway, port }| Chain {
+    let on_bridge = bridge.map(|BridgeTarget { interface, gateway, port }| Chain {
         hook: "prerouting",
-        from: format!("iifname \"{device}\""),
-        first: destinations(first_on_bridge),
-        others: destinations(listed),
-        socket: ("ipv4_addr . inet_service", "ip saddr . udp sport"),
+        source_match: format!("iifname \"{interface}\""),
+        first_server_match: destination_match(first_on_bridge),
+        other_servers_match: destination_match(all),
+        socket_key: ("ipv4_addr . inet_service", "ip saddr . udp sport"),
         target: format!("{gateway}:{port}"),
     });
-    let body: String = [on_host].iter().chain(&on_bridge).map(Chain::text).collect();
+    let body: String = [on_host].iter().chain(&on_bridge).map(Chain::render).collect();
     format!("add table {table} {{ flags owner; {body}}}\nlist table {table}\n")
 }
 
-fn destinations(addresses: &BTreeSet<Ipv4Addr>) -> String {
+fn destination_match(addresses: &BTreeSet<Ipv4Addr>) -> String {
     format!("ip daddr {{ {} }}", addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
 }
 
@@ -65,25 +65,26 @@ fn destinations(addresses: &BTreeSet<Ipv4Addr>) -> String {
 struct Chain {
     hook: &'static str,
     /// Matches the tasks' packets.
-    from: String,
+    source_match: String,
     /// Matches packets to their first name server.
-    first: String,
+    first_server_match: String,
     /// Matches packets to their other name servers.
-    others: String,
+    other_servers_match: String,
     /// The nftables type and expression of the key that identifies a task's socket.
-    socket: (&'static str, &'static str),
+    socket_key: (&'static str, &'static str),
     target: String,
 }
 
 impl Chain {
-    fn text(&self) -> String {
-        let Self { hook, from, first, others, socket: (kind, socket), target } = self;
+    fn render(&self) -> String {
+        let Self { hook, source_match, first_server_match, other_servers_match, socket_key: (kind, socket), target } =
+            self;
         format!(
             "set {hook}_sockets {{ type {kind}; flags dynamic,timeout; timeout 1s; size 65535; }}; \
              chain {hook} {{ type nat hook {hook} priority {PRIORITY}; \
-             {from} {first} udp dport 53 update @{hook}_sockets {{ {socket} }}; \
-             {from} {first} meta l4proto {{ tcp, udp }} th dport 53 dnat to {target}; \
-             {from} {others} udp dport 53 {socket} @{hook}_sockets dnat to {target}; }}; "
+             {source_match} {first_server_match} udp dport 53 update @{hook}_sockets {{ {socket} }}; \
+             {source_match} {first_server_match} meta l4proto {{ tcp, udp }} th dport 53 dnat to {target}; \
+             {source_match} {other_servers_match} udp dport 53 {socket} @{hook}_sockets dnat to {target}; }}; "
         )
     }
 }

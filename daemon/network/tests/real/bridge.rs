@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nomadd_network::{Mode, RestoredNetwork};
 
-use crate::support::{CLEAN, TestHost, in_new_namespace, port, request, sh, sh_in_namespace};
+use crate::support::{CLEAN, TestHost, in_new_namespace, port_mapping, request, sh, sh_in_namespace};
 
 /// A server in a namespace that sends its name to every client. It is killed on drop.
 struct Greeter(std::process::Child);
@@ -51,24 +51,27 @@ fn host_port_is_forwarded_and_teardown_is_complete() {
     in_new_namespace(async |test_host: TestHost| {
         let networks = test_host.networks(test_host.config());
         let mut network_request = request("a-1", Mode::Bridge);
-        network_request.ports = vec![port(28_080, 80)];
-        let attached = networks.attach(&network_request).await.unwrap();
-        assert!(attached.address.starts_with("172.26.64."), "{attached:?}");
-        assert_eq!(attached.interface, "eth0");
-        let namespace = attached.namespace.clone().unwrap();
-        let seen = sh_in_namespace(&namespace, "ip -br addr");
-        assert!(seen.contains("lo ") && seen.contains("127.0.0.1/8") && seen.contains(&attached.address), "{seen}");
-        let hosts = attached.files.iter().find(|(_, target)| target.ends_with("hosts")).unwrap();
+        network_request.ports = vec![port_mapping(28_080, 80)];
+        let attachment = networks.attach(&network_request).await.unwrap();
+        assert!(attachment.address.starts_with("172.26.64."), "{attachment:?}");
+        assert_eq!(attachment.interface, "eth0");
+        let namespace = attachment.namespace.clone().unwrap();
+        let output = sh_in_namespace(&namespace, "ip -br addr");
+        assert!(
+            output.contains("lo ") && output.contains("127.0.0.1/8") && output.contains(&attachment.address),
+            "{output}"
+        );
+        let hosts = attachment.files.iter().find(|(_, target)| target.ends_with("hosts")).unwrap();
         let text = std::fs::read_to_string(&hosts.0).unwrap();
         assert!(
-            text.contains(&format!("{} web", attached.address)) && text.contains("172.26.64.1 _gateway\n"),
+            text.contains(&format!("{} web", attachment.address)) && text.contains("172.26.64.1 _gateway\n"),
             "{text}"
         );
 
         let _greeter = Greeter::start(&namespace, 80, "hello");
         assert_eq!(read_greeting("10.99.0.1:28080"), "hello");
         assert_eq!(read_greeting("127.0.0.1:28080"), "hello");
-        assert_eq!(read_greeting(&format!("{}:80", attached.address)), "hello");
+        assert_eq!(read_greeting(&format!("{}:80", attachment.address)), "hello");
 
         drop(_greeter);
         networks.detach("a-1").await.unwrap();
@@ -88,9 +91,9 @@ fn traffic_to_a_host_loopback_listener_is_not_forwarded() {
             stream.write_all(b"outside").unwrap();
         });
         let mut network_request = request("a-1", Mode::Bridge);
-        network_request.ports = vec![port(28_082, 80)];
-        let attached = networks.attach(&network_request).await.unwrap();
-        let greeter = Greeter::start(attached.namespace.as_ref().unwrap(), 80, "inside");
+        network_request.ports = vec![port_mapping(28_082, 80)];
+        let attachment = networks.attach(&network_request).await.unwrap();
+        let greeter = Greeter::start(attachment.namespace.as_ref().unwrap(), 80, "inside");
         assert_eq!(read_greeting("10.99.0.1:28082"), "inside");
         assert_eq!(read_greeting("127.0.0.1:28082"), "outside");
 
@@ -107,20 +110,20 @@ fn namespace_cannot_reach_the_hosts_loopback() {
         let networks = test_host.networks(test_host.config());
         let mut network_request = request("a-1", Mode::Bridge);
         // The kernel accepts loopback-addressed packets from the bridge only once a port is mapped.
-        network_request.ports = vec![port(28_083, 80)];
-        let attached = networks.attach(&network_request).await.unwrap();
+        network_request.ports = vec![port_mapping(28_083, 80)];
+        let attachment = networks.attach(&network_request).await.unwrap();
         let host_listener = UdpSocket::bind("0.0.0.0:28084").unwrap();
         host_listener.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         // Bind to the interface, so that packets do not stay on the namespace's own loopback.
         let script = "import socket as s\n\
              c=s.socket(s.AF_INET, s.SOCK_DGRAM); c.setsockopt(s.SOL_SOCKET, s.SO_BINDTODEVICE, b'eth0')\n\
              for host in ('127.0.0.1', '172.26.64.1'): c.sendto(host.encode(), (host, 28084))";
-        let net = format!("--net={}", attached.namespace.as_ref().unwrap().display());
-        let sent = std::process::Command::new("nsenter").args([net.as_str(), "python3", "-c", script]).status();
-        assert!(sent.unwrap().success());
-        let mut first = [0; 64];
-        let (length, _) = host_listener.recv_from(&mut first).unwrap();
-        assert_eq!(String::from_utf8_lossy(&first[..length]), "172.26.64.1");
+        let net = format!("--net={}", attachment.namespace.as_ref().unwrap().display());
+        let status = std::process::Command::new("nsenter").args([net.as_str(), "python3", "-c", script]).status();
+        assert!(status.unwrap().success());
+        let mut first_packet = [0; 64];
+        let (length, _) = host_listener.recv_from(&mut first_packet).unwrap();
+        assert_eq!(String::from_utf8_lossy(&first_packet[..length]), "172.26.64.1");
 
         networks.detach("a-1").await.unwrap();
         assert_eq!(test_host.leftovers(), CLEAN);
@@ -128,22 +131,22 @@ fn namespace_cannot_reach_the_hosts_loopback() {
 }
 
 #[test]
-fn two_namespaces_have_addresses_and_loopbacks_of_their_own() {
+fn namespaces_have_separate_addresses_and_loopbacks() {
     in_new_namespace(async |test_host: TestHost| {
         let networks = test_host.networks(test_host.config());
         let (first, second) = (request("a-1", Mode::Bridge), request("a-2", Mode::Bridge));
         let (first, second) = tokio::join!(networks.attach(&first), networks.attach(&second));
         let (first, second) = (first.unwrap(), second.unwrap());
         assert_ne!(first.address, second.address);
-        let (one, other) = (first.namespace.clone().unwrap(), second.namespace.clone().unwrap());
-        let _greeter = Greeter::start(&one, 80, "first");
+        let (first_namespace, second_namespace) = (first.namespace.clone().unwrap(), second.namespace.clone().unwrap());
+        let _greeter = Greeter::start(&first_namespace, 80, "first");
         assert_eq!(read_greeting(&format!("{}:80", first.address)), "first");
-        let ask = |address: &str| {
+        let curl = |address: &str| {
             let script = format!("curl -sS --http0.9 --max-time 60 http://{address}:80/ 2>&1 || true");
-            sh_in_namespace(&other, &script)
+            sh_in_namespace(&second_namespace, &script)
         };
-        assert!(ask(&first.address).contains("first"), "{}", ask(&first.address));
-        let refused = ask("127.0.0.1");
+        assert!(curl(&first.address).contains("first"), "{}", curl(&first.address));
+        let refused = curl("127.0.0.1");
         assert!(refused.contains("refused") || refused.contains("connect"), "{refused}");
         networks.detach("a-1").await.unwrap();
         networks.detach("a-2").await.unwrap();
@@ -154,33 +157,33 @@ fn two_namespaces_have_addresses_and_loopbacks_of_their_own() {
 #[test]
 fn next_agent_restores_networks_and_removes_unused_ones() {
     in_new_namespace(async |test_host: TestHost| {
-        let earlier = test_host.networks(test_host.config());
+        let old_agent = test_host.networks(test_host.config());
         let mut network_request = request("kept", Mode::Bridge);
-        network_request.ports = vec![port(28_081, 81)];
-        let attached = earlier.attach(&network_request).await.unwrap();
-        earlier.attach(&request("gone", Mode::Bridge)).await.unwrap();
-        earlier.attach(&request("lonely", Mode::None)).await.unwrap();
-        drop(earlier);
+        network_request.ports = vec![port_mapping(28_081, 81)];
+        let attachment = old_agent.attach(&network_request).await.unwrap();
+        old_agent.attach(&request("gone", Mode::Bridge)).await.unwrap();
+        old_agent.attach(&request("lonely", Mode::None)).await.unwrap();
+        drop(old_agent);
 
-        let later = test_host.networks(test_host.config());
-        assert_eq!(later.restore("other"), RestoredNetwork::Nothing);
-        let mut all = later.ids_with_prefix("");
-        all.sort();
+        let new_agent = test_host.networks(test_host.config());
+        assert_eq!(new_agent.restore("other"), RestoredNetwork::NotFound);
+        let mut ids = new_agent.ids_with_prefix("");
+        ids.sort();
         // A network that is reused before the sweep reaches it is kept.
-        let ((), kept) = tokio::join!(later.sweep(all), async { later.restore("kept") });
-        assert_eq!(kept, RestoredNetwork::Intact(attached.clone()));
-        assert_eq!(later.restore("gone"), RestoredNetwork::Nothing);
-        assert_eq!(later.restore("lonely"), RestoredNetwork::Nothing);
-        assert_eq!(later.current("kept").as_ref(), Some(&attached));
-        assert_eq!(later.ports("kept"), network_request.ports);
-        let _greeter = Greeter::start(attached.namespace.as_ref().unwrap(), 81, "still");
+        let ((), restored) = tokio::join!(new_agent.remove_unused(ids), async { new_agent.restore("kept") });
+        assert_eq!(restored, RestoredNetwork::Intact(attachment.clone()));
+        assert_eq!(new_agent.restore("gone"), RestoredNetwork::NotFound);
+        assert_eq!(new_agent.restore("lonely"), RestoredNetwork::NotFound);
+        assert_eq!(new_agent.active("kept").as_ref(), Some(&attachment));
+        assert_eq!(new_agent.ports("kept"), network_request.ports);
+        let _greeter = Greeter::start(attachment.namespace.as_ref().unwrap(), 81, "still");
         assert_eq!(read_greeting("10.99.0.1:28081"), "still");
 
         drop(_greeter);
-        test_host.simulate_reboot(&attached);
-        assert_eq!(later.restore("kept"), RestoredNetwork::Broken);
-        later.detach("kept").await.unwrap();
-        test_host.until_clean().await;
+        test_host.simulate_reboot(&attachment);
+        assert_eq!(new_agent.restore("kept"), RestoredNetwork::Broken);
+        new_agent.detach("kept").await.unwrap();
+        test_host.wait_until_clean().await;
     });
 }
 
@@ -198,7 +201,7 @@ fn network_lost_in_a_reboot_frees_its_address() {
         networks.detach("old").await.unwrap();
         assert_eq!(rules(), rules_before);
         networks.detach("new").await.unwrap();
-        test_host.until_clean().await;
+        test_host.wait_until_clean().await;
     });
 }
 
@@ -220,16 +223,16 @@ fn bridge_rules_are_restored_after_a_firewall_reload() {
 }
 
 #[test]
-fn a_namespace_without_a_network_has_a_loopback_and_no_way_out() {
+fn mode_none_has_only_a_loopback_interface() {
     in_new_namespace(async |test_host: TestHost| {
         let networks = test_host.networks(test_host.config());
-        let attached = networks.attach(&request("a-1", Mode::None)).await.unwrap();
-        let seen = sh_in_namespace(attached.namespace.as_ref().unwrap(), "ip -br addr; ip route");
-        assert!(seen.starts_with("lo") && seen.contains("127.0.0.1/8") && seen.lines().count() == 1, "{seen}");
-        assert_eq!((attached.address.as_str(), attached.interface.as_str()), ("", ""));
-        let first_port = "cat /proc/sys/net/ipv4/ip_unprivileged_port_start";
+        let attachment = networks.attach(&request("a-1", Mode::None)).await.unwrap();
+        let output = sh_in_namespace(attachment.namespace.as_ref().unwrap(), "ip -br addr; ip route");
+        assert!(output.starts_with("lo") && output.contains("127.0.0.1/8") && output.lines().count() == 1, "{output}");
+        assert_eq!((attachment.address.as_str(), attachment.interface.as_str()), ("", ""));
+        let read_port_start = "cat /proc/sys/net/ipv4/ip_unprivileged_port_start";
         assert_eq!(
-            sh_in_namespace(attached.namespace.as_ref().unwrap(), first_port),
+            sh_in_namespace(attachment.namespace.as_ref().unwrap(), read_port_start),
             "0",
             "unprivileged users may bind any port"
         );
@@ -239,36 +242,36 @@ fn a_namespace_without_a_network_has_a_loopback_and_no_way_out() {
 }
 
 #[test]
-fn a_bridge_with_both_families_gives_an_address_of_each() {
+fn dual_stack_bridge_assigns_ipv4_and_ipv6_addresses() {
     in_new_namespace(async |test_host: TestHost| {
         let mut config = test_host.config();
         config.bridge.subnet6 = Some("fd00:a110:c8::/64".to_owned());
         let networks = test_host.networks(config);
-        let attached = networks.attach(&request("a-1", Mode::Bridge)).await.unwrap();
-        assert!(attached.address6.starts_with("fd00:a110:c8:"), "{attached:?}");
-        let seen = sh_in_namespace(attached.namespace.as_ref().unwrap(), "ip -6 -br addr show eth0");
-        assert!(seen.contains(&attached.address6), "{seen}");
+        let attachment = networks.attach(&request("a-1", Mode::Bridge)).await.unwrap();
+        assert!(attachment.address6.starts_with("fd00:a110:c8:"), "{attachment:?}");
+        let output = sh_in_namespace(attachment.namespace.as_ref().unwrap(), "ip -6 -br addr show eth0");
+        assert!(output.contains(&attachment.address6), "{output}");
         networks.detach("a-1").await.unwrap();
         assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
 
 #[test]
-fn an_operators_own_network_is_set_up_by_its_file() {
+fn custom_cni_network_is_set_up_from_its_conflist() {
     in_new_namespace(async |test_host: TestHost| {
         let config = test_host.config();
-        std::fs::create_dir_all(&config.configurations).unwrap();
+        std::fs::create_dir_all(&config.config_dir).unwrap();
         let list = serde_json::json!({
             "cniVersion": "0.4.0", "name": "mine",
             "plugins": [{ "type": "ptp", "ipMasq": false, "dns": { "nameservers": ["10.9.9.9"] }, "ipam": {
-                "type": "host-local", "dataDir": config.bridge.addresses, "subnet": "172.26.200.0/24" } }],
+                "type": "host-local", "dataDir": config.bridge.ipam_dir, "subnet": "172.26.200.0/24" } }],
         });
-        std::fs::write(config.configurations.join("mine.conflist"), list.to_string()).unwrap();
+        std::fs::write(config.config_dir.join("mine.conflist"), list.to_string()).unwrap();
         let networks = test_host.networks(config);
-        let attached = networks.attach(&request("a-1", Mode::Cni("mine".to_owned()))).await.unwrap();
-        assert!(attached.address.starts_with("172.26.200."), "{attached:?}");
-        assert_eq!(attached.dns.clone().unwrap().servers, Some(vec!["10.9.9.9".to_owned()]));
-        let resolver = attached.files.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
+        let attachment = networks.attach(&request("a-1", Mode::Cni("mine".to_owned()))).await.unwrap();
+        assert!(attachment.address.starts_with("172.26.200."), "{attachment:?}");
+        assert_eq!(attachment.dns.clone().unwrap().servers, Some(vec!["10.9.9.9".to_owned()]));
+        let resolver = attachment.files.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
         assert!(std::fs::read_to_string(&resolver.0).unwrap().contains("nameserver 10.9.9.9"));
         networks.detach("a-1").await.unwrap();
         assert_eq!(test_host.leftovers(), CLEAN);

@@ -13,8 +13,8 @@ use crate::support::{TestHost, in_new_namespace, request, sh};
 
 const PORT: u16 = 4053;
 
-fn agent(test_host: &TestHost) -> (Arc<TaskResolver>, Arc<Networks>) {
-    let bridge = BridgeTarget { device: "nomad".into(), gateway: Ipv4Addr::new(172, 26, 64, 1), port: PORT };
+fn start_agent(test_host: &TestHost) -> (Arc<TaskResolver>, Arc<Networks>) {
+    let bridge = BridgeTarget { interface: "nomad".into(), gateway: Ipv4Addr::new(172, 26, 64, 1), port: PORT };
     let file = test_host.directory.path().join("resolv.conf");
     let settings = Config { file, host_port: PORT, bridge: Some(bridge), forwarded_ttl: 77 };
     let resolver = Arc::new(TaskResolver::new(settings, test_host.runtime.pool.clone()));
@@ -41,32 +41,33 @@ fn assert_redirected(task: &UdpSocket, agent: &UdpSocket, resolv_conf: &str) {
 }
 
 #[test]
-fn queries_reach_the_agent_also_after_its_restart_and_no_rule_outlives_it() {
+fn redirect_survives_an_agent_restart_and_is_removed_on_stop() {
     in_new_namespace(|test_host| async move {
         sh("ip route add default dev up0");
-        let (resolver, networks) = agent(&test_host);
+        let (resolver, networks) = start_agent(&test_host);
         let host_file = networks.host_resolv_conf().await.unwrap();
-        let attached = networks.attach(&request("a", Mode::Bridge)).await.unwrap();
-        let namespace = attached.namespace.as_ref().unwrap();
+        let attachment = networks.attach(&request("a", Mode::Bridge)).await.unwrap();
+        let namespace = attachment.namespace.as_ref().unwrap();
         let sockets = ["127.0.0.1", "172.26.64.1"].map(|address| UdpSocket::bind((address, PORT)).unwrap());
-        let assert_both = || {
-            let any = || UdpSocket::bind("0.0.0.0:0").unwrap();
-            assert_redirected(&any(), &sockets[0], &fs::read_to_string(&host_file).unwrap());
-            let enter = || setns(File::open(namespace).unwrap(), CloneFlags::CLONE_NEWNET).map(|()| any());
-            let inside = std::thread::scope(|scope| scope.spawn(enter).join()).unwrap().unwrap();
+        let assert_both_redirected = || {
+            let bind_ephemeral = || UdpSocket::bind("0.0.0.0:0").unwrap();
+            assert_redirected(&bind_ephemeral(), &sockets[0], &fs::read_to_string(&host_file).unwrap());
+            let bind_in_namespace =
+                || setns(File::open(namespace).unwrap(), CloneFlags::CLONE_NEWNET).map(|()| bind_ephemeral());
+            let task_socket = std::thread::scope(|scope| scope.spawn(bind_in_namespace).join()).unwrap().unwrap();
             let text = fs::read_to_string(namespace.with_file_name("resolv.conf")).unwrap();
-            assert_redirected(&inside, &sockets[1], &text);
+            assert_redirected(&task_socket, &sockets[1], &text);
         };
-        assert_both();
+        assert_both_redirected();
 
         resolver.stop().await;
-        let left = sh("nft list tables; iptables -S INPUT");
-        assert!(!left.contains("nomadd_dns") && !left.contains("DNAT"), "{left}");
+        let remaining_rules = sh("nft list tables; iptables -S INPUT");
+        assert!(!remaining_rules.contains("nomadd_dns") && !remaining_rules.contains("DNAT"), "{remaining_rules}");
 
-        let (resolver, networks) = agent(&test_host);
+        let (resolver, networks) = start_agent(&test_host);
         resolver.resume().await;
         networks.restore_firewall_rules().await;
-        assert_both();
+        assert_both_redirected();
         resolver.stop().await;
         networks.detach("a").await.unwrap();
     });

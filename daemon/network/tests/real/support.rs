@@ -21,9 +21,9 @@ pub fn in_new_namespace<F: Future<Output = ()>>(test: impl FnOnce(TestHost) -> F
     let outcome = std::thread::spawn(move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         sh("ip link set lo up && ip link add up0 type bridge && ip addr add 10.99.0.1/24 dev up0 && ip link set up0 up");
-        let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let tokio_runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let test_host = TestHost { directory: tempfile::tempdir().unwrap(), runtime: Runtime::real(2) };
-        reactor.block_on(test(test_host));
+        tokio_runtime.block_on(test(test_host));
     })
     .join();
     if let Err(panic) = outcome {
@@ -34,9 +34,9 @@ pub fn in_new_namespace<F: Future<Output = ()>>(test: impl FnOnce(TestHost) -> F
 impl TestHost {
     /// The network settings for this test.
     pub fn config(&self) -> Config {
-        let mut config = Config::new(self.directory.path().join("networks"), helper());
-        config.configurations = self.directory.path().join("configurations");
-        config.bridge.addresses = self.directory.path().join("addresses");
+        let mut config = Config::new(self.directory.path().join("networks"), executor_path());
+        config.config_dir = self.directory.path().join("configurations");
+        config.bridge.ipam_dir = self.directory.path().join("addresses");
         config
     }
     /// A network manager as an agent would create it.
@@ -44,26 +44,26 @@ impl TestHost {
         Arc::new(Networks::new(config, self.runtime.clone()))
     }
     /// Writes a plugin that is a shell script.
-    pub fn plugin(&self, name: &str, script: &str) -> PathBuf {
+    pub fn write_plugin(&self, name: &str, script: &str) -> PathBuf {
         let directory = self.directory.path().join("plugins");
         std::fs::create_dir_all(&directory).unwrap();
-        let (draft, path) = (self.directory.path().join("draft"), directory.join(name));
-        std::fs::write(&draft, format!("#!/bin/sh\n{script}\n")).unwrap();
+        let (temp_path, path) = (self.directory.path().join("draft"), directory.join(name));
+        std::fs::write(&temp_path, format!("#!/bin/sh\n{script}\n")).unwrap();
         // Write the script from another process. A file that is open for writing cannot be executed, and a process
         // forked by a parallel test briefly inherits all of this process's open files.
-        sh(&format!("install -m 755 {} {}", draft.display(), path.display()));
+        sh(&format!("install -m 755 {} {}", temp_path.display(), path.display()));
         directory
     }
     /// Simulates a reboot: the network's files remain, but its namespace, rules and address leases are gone.
-    pub fn simulate_reboot(&self, attached: &Attachment) {
+    pub fn simulate_reboot(&self, attachment: &Attachment) {
         sh(&format!(
             "umount -l {} && iptables -F && iptables -t nat -F && iptables -t nat -X && rm -r {}",
-            attached.namespace.as_ref().unwrap().display(),
+            attachment.namespace.as_ref().unwrap().display(),
             self.directory.path().join("addresses").display()
         ));
     }
     /// Waits until the host is clean. The kernel removes a namespace's interfaces asynchronously.
-    pub async fn until_clean(&self) {
+    pub async fn wait_until_clean(&self) {
         let deadline = Instant::now() + Duration::from_secs(60);
         while self.leftovers() != CLEAN && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -76,13 +76,13 @@ impl TestHost {
         let networks = self.directory.path().join("networks");
         let links = "ip -o link show type veth | wc -l";
         let rules = "iptables -t nat -S | grep -cE 'CNI-(DN-|[0-9a-f])|--to-destination'";
-        let shown = sh(&format!(
+        let output = sh(&format!(
             "echo veth=$({links}) rules=$({rules}) admitted=$(iptables -S | grep -c -- '-[sd] 172.26.[0-9.]*/32'); \
              find {} -name '172.*' 2>/dev/null; ls {} 2>/dev/null; true",
             addresses.display(),
             networks.display()
         ));
-        shown.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
+        output.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -90,32 +90,32 @@ impl TestHost {
 pub const CLEAN: &str = "veth=0 rules=0 admitted=0";
 
 /// The path of the executor, which a workspace build puts above the directory of test binaries.
-fn helper() -> PathBuf {
-    let this = std::env::current_exe().unwrap();
-    let executor = this.parent().and_then(Path::parent).unwrap().join("nomadd-executor");
+fn executor_path() -> PathBuf {
+    let test_binary = std::env::current_exe().unwrap();
+    let executor = test_binary.parent().and_then(Path::parent).unwrap().join("nomadd-executor");
     assert!(executor.is_file(), "{} is missing: build the workspace's binaries first", executor.display());
     executor
 }
 
 /// Runs a shell command and returns its output.
 #[track_caller]
-pub fn sh(line: &str) -> String {
-    let output = Command::new("sh").args(["-c", line]).output().unwrap();
+pub fn sh(command: &str) -> String {
+    let output = Command::new("sh").args(["-c", command]).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{line}: {out}{err}");
+    assert!(output.status.success(), "{command}: {out}{err}");
     out.trim().to_owned()
 }
 
 /// Runs a shell command in a namespace and returns its output.
 #[track_caller]
-pub fn sh_in_namespace(namespace: &Path, line: &str) -> String {
-    sh(&format!("nsenter --net={} sh -c '{line}'", namespace.display()))
+pub fn sh_in_namespace(namespace: &Path, command: &str) -> String {
+    sh(&format!("nsenter --net={} sh -c '{command}'", namespace.display()))
 }
 
 pub fn request(id: &str, mode: Mode) -> Request {
     Request { id: id.to_owned(), mode, hostname: "web".to_owned(), ..Request::default() }
 }
 
-pub fn port(host_port: u16, container_port: u16) -> PortMapping {
+pub fn port_mapping(host_port: u16, container_port: u16) -> PortMapping {
     PortMapping { host_port, container_port, protocol: "tcp".to_owned(), host_ip: String::new() }
 }

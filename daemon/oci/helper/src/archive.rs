@@ -10,11 +10,11 @@ use crate::process::Failure;
 
 /// The size limit of a GNU long name or pax header.
 const MAX_EXTENDED_HEADER_BYTES: u64 = 1 << 20;
-const BLOCK: u64 = 512;
+const BLOCK_SIZE: u64 = 512;
 
 /// The type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum EntryKind {
     /// A regular file, followed by its content.
     File,
     /// A hard link.
@@ -22,9 +22,9 @@ pub enum Kind {
     /// A symbolic link.
     Symlink,
     /// A character device.
-    Character,
+    CharDevice,
     /// A block device.
-    Block,
+    BlockDevice,
     /// A directory.
     Directory,
     /// A named pipe.
@@ -37,9 +37,9 @@ pub struct Entry {
     /// The raw, unvalidated path.
     pub path: Vec<u8>,
     /// The target of a link.
-    pub link: Vec<u8>,
+    pub link_target: Vec<u8>,
     /// The entry's type.
-    pub kind: Kind,
+    pub kind: EntryKind,
     /// Permissions with set-id bits.
     pub mode: u32,
     /// The owner's user ID.
@@ -47,9 +47,9 @@ pub struct Entry {
     /// The owner's group ID.
     pub gid: u32,
     /// The modification time, in seconds since the Unix epoch.
-    pub seconds: i64,
+    pub mtime_secs: i64,
     /// The fractional part of the modification time.
-    pub nanoseconds: u32,
+    pub mtime_nanos: u32,
     /// The length of a file.
     pub size: u64,
     /// A device's major number.
@@ -57,7 +57,7 @@ pub struct Entry {
     /// A device's minor number.
     pub minor: u32,
     /// Extended attributes.
-    pub attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// An error from reading an archive.
@@ -71,7 +71,7 @@ pub enum TarError {
     Malformed(&'static str),
     /// An extended header exceeds the size limit.
     #[error("a header of {0} bytes is longer than 1 MB")]
-    Extra(u64),
+    HeaderTooLarge(u64),
     /// The archive contains a sparse file.
     #[error("it has a sparse file, which is not supported; create the archive without sparse files")]
     Sparse,
@@ -88,7 +88,7 @@ impl From<TarError> for Failure {
 pub struct Archive<R> {
     reader: R,
     /// The unread content of the current entry; `padding` follows it.
-    left: u64,
+    remaining: u64,
     padding: u64,
     /// The reader's offset in the archive.
     position: u64,
@@ -96,20 +96,20 @@ pub struct Archive<R> {
 
 /// The values that pax and GNU headers override for the next entry.
 #[derive(Default)]
-struct Extra {
+struct Overrides {
     path: Option<Vec<u8>>,
-    link: Option<Vec<u8>>,
+    link_target: Option<Vec<u8>>,
     size: Option<u64>,
     uid: Option<u32>,
     gid: Option<u32>,
-    time: Option<(i64, u32)>,
-    attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    mtime: Option<(i64, u32)>,
+    xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl<R: Read> Archive<R> {
     /// Wraps a reader.
     pub fn new(reader: R) -> Self {
-        Self { reader, left: 0, padding: 0, position: 0 }
+        Self { reader, remaining: 0, padding: 0, position: 0 }
     }
 
     /// Returns the offset at which the current entry's content starts.
@@ -118,34 +118,34 @@ impl<R: Read> Archive<R> {
     }
 
     /// Returns the next entry, or `None` at the end.
-    pub fn next(&mut self) -> Result<Option<Entry>, TarError> {
-        let mut extra = Extra::default();
+    pub fn next_entry(&mut self) -> Result<Option<Entry>, TarError> {
+        let mut overrides = Overrides::default();
         loop {
-            self.skip(self.left + self.padding)?;
-            (self.left, self.padding) = (0, 0);
-            let Some(header) = self.header()? else { return Ok(None) };
+            self.skip(self.remaining + self.padding)?;
+            (self.remaining, self.padding) = (0, 0);
+            let Some(header) = self.read_header()? else { return Ok(None) };
             let size = header.entry_size().map_err(|_| TarError::Malformed("an entry's size is invalid"))?;
             match header.entry_type().as_byte() {
-                b'L' => extra.path = Some(self.text(size)?),
-                b'K' => extra.link = Some(self.text(size)?),
+                b'L' => overrides.path = Some(self.read_long_name(size)?),
+                b'K' => overrides.link_target = Some(self.read_long_name(size)?),
                 b'x' => {
-                    let text = self.extra(size)?;
-                    pax(&text, &mut extra)?;
+                    let text = self.read_extended_header(size)?;
+                    apply_pax_header(&text, &mut overrides)?;
                 }
                 // A global pax header. Image builders only put comments there.
-                b'g' => drop(self.extra(size)?),
-                kind => return self.entry(&header, kind, size, extra).map(Some),
+                b'g' => drop(self.read_extended_header(size)?),
+                kind => return self.parse_entry(&header, kind, size, overrides).map(Some),
             }
         }
     }
 
     /// The content of the current entry.
     pub fn content(&mut self) -> impl Read + '_ {
-        Content(self)
+        ContentReader(self)
     }
 
-    fn header(&mut self) -> Result<Option<Header>, TarError> {
-        let mut block = [0; BLOCK as usize];
+    fn read_header(&mut self) -> Result<Option<Header>, TarError> {
+        let mut block = [0; BLOCK_SIZE as usize];
         let mut filled = 0;
         while filled < block.len() {
             match self.reader.read(&mut block[filled..]) {
@@ -157,14 +157,14 @@ impl<R: Read> Archive<R> {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.position += BLOCK;
+        self.position += BLOCK_SIZE;
         if block.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
         let sum: u32 = block
             .iter()
             .enumerate()
-            .map(|(at, byte)| match at {
+            .map(|(index, byte)| match index {
                 148..156 => u32::from(b' '),
                 _ => u32::from(*byte),
             })
@@ -176,69 +176,72 @@ impl<R: Read> Archive<R> {
         }
     }
 
-    fn entry(&mut self, header: &Header, kind: u8, size: u64, extra: Extra) -> Result<Entry, TarError> {
+    fn parse_entry(&mut self, header: &Header, kind: u8, size: u64, overrides: Overrides) -> Result<Entry, TarError> {
         let kind = match kind {
-            b'\0' | b'0' | b'7' => Kind::File,
-            b'1' => Kind::HardLink,
-            b'2' => Kind::Symlink,
-            b'3' => Kind::Character,
-            b'4' => Kind::Block,
-            b'5' => Kind::Directory,
-            b'6' => Kind::Fifo,
+            b'\0' | b'0' | b'7' => EntryKind::File,
+            b'1' => EntryKind::HardLink,
+            b'2' => EntryKind::Symlink,
+            b'3' => EntryKind::CharDevice,
+            b'4' => EntryKind::BlockDevice,
+            b'5' => EntryKind::Directory,
+            b'6' => EntryKind::Fifo,
             b'S' => return Err(TarError::Sparse),
             _ => return Err(TarError::Malformed("an entry has an unknown type")),
         };
-        let path = extra.path.unwrap_or_else(|| header.path_bytes().into_owned());
-        let link = extra.link.or_else(|| header.link_name_bytes().map(|name| name.into_owned())).unwrap_or_default();
+        let path = overrides.path.unwrap_or_else(|| header.path_bytes().into_owned());
+        let link_target = overrides
+            .link_target
+            .or_else(|| header.link_name_bytes().map(|name| name.into_owned()))
+            .unwrap_or_default();
         // Old archives store directories as files whose names end in a slash.
-        let kind = if kind == Kind::File && path.ends_with(b"/") { Kind::Directory } else { kind };
-        let size = extra.size.unwrap_or(size);
-        let has_content = kind == Kind::File;
+        let kind = if kind == EntryKind::File && path.ends_with(b"/") { EntryKind::Directory } else { kind };
+        let size = overrides.size.unwrap_or(size);
+        let has_content = kind == EntryKind::File;
         // A hard link may record a size, but no content follows it.
         let content_size = if has_content { size } else { 0 };
-        self.left = content_size;
-        self.padding = content_size.next_multiple_of(BLOCK) - content_size;
+        self.remaining = content_size;
+        self.padding = content_size.next_multiple_of(BLOCK_SIZE) - content_size;
         // Some writers leave the owner blank. The checksum has already shown that the header is intact.
-        let number = |value: io::Result<u64>| {
+        let parse_id = |value: io::Result<u64>| {
             u32::try_from(value.unwrap_or(0)).map_err(|_| TarError::Malformed("a user or group ID is too large"))
         };
-        let (seconds, nanoseconds) = match extra.time {
+        let (mtime_secs, mtime_nanos) = match overrides.mtime {
             Some(time) => time,
             None => (i64::try_from(header.mtime().unwrap_or(0)).unwrap_or(0), 0),
         };
-        let device = |value: io::Result<Option<u32>>| value.ok().flatten().unwrap_or(0);
+        let device_number = |value: io::Result<Option<u32>>| value.ok().flatten().unwrap_or(0);
         Ok(Entry {
             path,
-            link,
+            link_target,
             kind,
             mode: header.mode().unwrap_or(0o644) & 0o7777,
-            uid: extra.uid.map_or_else(|| number(header.uid()), Ok)?,
-            gid: extra.gid.map_or_else(|| number(header.gid()), Ok)?,
-            seconds,
-            nanoseconds,
+            uid: overrides.uid.map_or_else(|| parse_id(header.uid()), Ok)?,
+            gid: overrides.gid.map_or_else(|| parse_id(header.gid()), Ok)?,
+            mtime_secs,
+            mtime_nanos,
             size: content_size,
-            major: device(header.device_major()),
-            minor: device(header.device_minor()),
-            attributes: extra.attributes,
+            major: device_number(header.device_major()),
+            minor: device_number(header.device_minor()),
+            xattrs: overrides.xattrs,
         })
     }
 
     /// Reads a GNU long name, without its trailing NUL.
-    fn text(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
-        let mut text = self.extra(size)?;
+    fn read_long_name(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
+        let mut text = self.read_extended_header(size)?;
         if let Some(end) = text.iter().position(|byte| *byte == 0) {
             text.truncate(end);
         }
         Ok(text)
     }
 
-    fn extra(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
+    fn read_extended_header(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
         if size > MAX_EXTENDED_HEADER_BYTES {
-            return Err(TarError::Extra(size));
+            return Err(TarError::HeaderTooLarge(size));
         }
-        (self.left, self.padding) = (size, size.next_multiple_of(BLOCK) - size);
+        (self.remaining, self.padding) = (size, size.next_multiple_of(BLOCK_SIZE) - size);
         let mut text = Vec::new();
-        Content(self).read_to_end(&mut text)?;
+        ContentReader(self).read_to_end(&mut text)?;
         Ok(text)
     }
 
@@ -252,11 +255,11 @@ impl<R: Read> Archive<R> {
     }
 }
 
-struct Content<'a, R>(&'a mut Archive<R>);
+struct ContentReader<'a, R>(&'a mut Archive<R>);
 
-impl<R: Read> Read for Content<'_, R> {
+impl<R: Read> Read for ContentReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let max = buffer.len().min(usize::try_from(self.0.left).unwrap_or(usize::MAX));
+        let max = buffer.len().min(usize::try_from(self.0.remaining).unwrap_or(usize::MAX));
         if max == 0 {
             return Ok(0);
         }
@@ -264,33 +267,33 @@ impl<R: Read> Read for Content<'_, R> {
         if read == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of archive"));
         }
-        self.0.left -= read as u64;
+        self.0.remaining -= read as u64;
         self.0.position += read as u64;
         Ok(read)
     }
 }
 
 /// Applies a pax header to the next entry. Records are delimited by length, because values can contain newlines.
-fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
+fn apply_pax_header(mut text: &[u8], overrides: &mut Overrides) -> Result<(), TarError> {
     let malformed = TarError::Malformed("a pax header cannot be read");
     while !text.is_empty() {
-        let Some((key, value, rest)) = record(text) else { return Err(malformed) };
+        let Some((key, value, rest)) = split_pax_record(text) else { return Err(malformed) };
         text = rest;
         let number = || std::str::from_utf8(value).ok().and_then(|text| text.parse::<u64>().ok());
-        let needed = || number().ok_or(TarError::Malformed("a pax header has an invalid number"));
+        let required_number = || number().ok_or(TarError::Malformed("a pax header has an invalid number"));
         let too_large = |_| TarError::Malformed("a user or group ID is too large");
-        let id = || needed().and_then(|id| u32::try_from(id).map_err(too_large));
+        let id = || required_number().and_then(|id| u32::try_from(id).map_err(too_large));
         match key {
-            b"path" => extra.path = Some(value.to_vec()),
-            b"linkpath" => extra.link = Some(value.to_vec()),
-            b"size" => extra.size = Some(needed()?),
-            b"uid" => extra.uid = Some(id()?),
-            b"gid" => extra.gid = Some(id()?),
-            b"mtime" => extra.time = std::str::from_utf8(value).ok().and_then(time),
+            b"path" => overrides.path = Some(value.to_vec()),
+            b"linkpath" => overrides.link_target = Some(value.to_vec()),
+            b"size" => overrides.size = Some(required_number()?),
+            b"uid" => overrides.uid = Some(id()?),
+            b"gid" => overrides.gid = Some(id()?),
+            b"mtime" => overrides.mtime = std::str::from_utf8(value).ok().and_then(parse_pax_time),
             key if key.starts_with(b"GNU.sparse.") => return Err(TarError::Sparse),
             key => {
                 if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
-                    extra.attributes.push((name.to_vec(), value.to_vec()));
+                    overrides.xattrs.push((name.to_vec(), value.to_vec()));
                 }
             }
         }
@@ -299,7 +302,7 @@ fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
 }
 
 /// Splits off one `LENGTH KEY=VALUE\n` record, and returns the key, the value and the rest.
-fn record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+fn split_pax_record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let space_index = text.iter().position(|byte| *byte == b' ')?;
     let length: usize = std::str::from_utf8(&text[..space_index]).ok()?.parse().ok()?;
     let (record, rest) = text.split_at_checked(length)?;
@@ -309,7 +312,7 @@ fn record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 }
 
 /// Parses seconds with an optional fraction.
-fn time(text: &str) -> Option<(i64, u32)> {
+fn parse_pax_time(text: &str) -> Option<(i64, u32)> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let seconds: i64 = seconds.parse().ok()?;
     let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
@@ -322,13 +325,13 @@ fn time(text: &str) -> Option<(i64, u32)> {
 mod tests {
     use super::*;
 
-    fn archive(add: impl FnOnce(&mut tar::Builder<Vec<u8>>)) -> Vec<u8> {
+    fn build_archive(add: impl FnOnce(&mut tar::Builder<Vec<u8>>)) -> Vec<u8> {
         let mut builder = tar::Builder::new(Vec::new());
         add(&mut builder);
         builder.into_inner().unwrap()
     }
 
-    fn file(size: u64) -> Header {
+    fn file_header(size: u64) -> Header {
         let mut header = Header::new_gnu();
         header.set_size(size);
         header.set_mode(0o4755);
@@ -336,44 +339,44 @@ mod tests {
     }
 
     #[test]
-    fn long_names_and_contents_are_read_and_what_is_not_read_is_skipped() {
+    fn reads_long_names_and_skips_unread_content() {
         let long = "d/".repeat(200) + "file";
-        let bytes = archive(|builder| {
-            builder.append_data(&mut file(3), &long, &b"abc"[..]).unwrap();
+        let bytes = build_archive(|builder| {
+            builder.append_data(&mut file_header(3), &long, &b"abc"[..]).unwrap();
             let extensions = [("SCHILY.xattr.user.x", &b"y\nz"[..]), ("mtime", b"12.5"), ("uid", b"70000")];
             builder.append_pax_extensions(extensions).unwrap();
-            builder.append_data(&mut file(600), "b", &[7; 600][..]).unwrap();
+            builder.append_data(&mut file_header(600), "b", &[7; 600][..]).unwrap();
         });
         let mut archive = Archive::new(&bytes[..]);
-        let entry = archive.next().unwrap().unwrap();
+        let entry = archive.next_entry().unwrap().unwrap();
         assert_eq!((entry.path, entry.size, entry.mode), (long.into_bytes(), 3, 0o4755));
-        let entry = archive.next().unwrap().unwrap();
-        assert_eq!((entry.seconds, entry.nanoseconds, entry.uid), (12, 500_000_000, 70_000));
-        assert_eq!(entry.attributes, [(b"user.x".to_vec(), b"y\nz".to_vec())]);
+        let entry = archive.next_entry().unwrap().unwrap();
+        assert_eq!((entry.mtime_secs, entry.mtime_nanos, entry.uid), (12, 500_000_000, 70_000));
+        assert_eq!(entry.xattrs, [(b"user.x".to_vec(), b"y\nz".to_vec())]);
         let mut content = Vec::new();
         archive.content().read_to_end(&mut content).unwrap();
         assert_eq!(content, [7; 600]);
-        assert!(archive.next().unwrap().is_none());
+        assert!(archive.next_entry().unwrap().is_none());
     }
 
     #[test]
     fn truncated_damaged_and_oversized_archives_are_errors() {
-        let bytes = archive(|builder| builder.append_data(&mut file(600), "b", &[7; 600][..]).unwrap());
+        let bytes = build_archive(|builder| builder.append_data(&mut file_header(600), "b", &[7; 600][..]).unwrap());
         for end in 0..1536 {
             let mut archive = Archive::new(&bytes[..end]);
-            let read = archive.next().and_then(|_| archive.next());
+            let read = archive.next_entry().and_then(|_| archive.next_entry());
             assert!(read.is_err(), "{end}");
         }
         let mut damaged = bytes.clone();
         damaged[0] ^= 1;
-        assert!(matches!(Archive::new(&damaged[..]).next(), Err(TarError::Malformed(_))));
-        let mut header = file(2 << 20);
+        assert!(matches!(Archive::new(&damaged[..]).next_entry(), Err(TarError::Malformed(_))));
+        let mut header = file_header(2 << 20);
         header.set_entry_type(tar::EntryType::GNULongName);
         header.set_cksum();
-        assert!(matches!(Archive::new(&header.as_bytes()[..]).next(), Err(TarError::Extra(_))));
-        let mut header = file(0);
+        assert!(matches!(Archive::new(&header.as_bytes()[..]).next_entry(), Err(TarError::HeaderTooLarge(_))));
+        let mut header = file_header(0);
         header.set_entry_type(tar::EntryType::GNUSparse);
         header.set_cksum();
-        assert!(matches!(Archive::new(&header.as_bytes()[..]).next(), Err(TarError::Sparse)));
+        assert!(matches!(Archive::new(&header.as_bytes()[..]).next_entry(), Err(TarError::Sparse)));
     }
 }

@@ -4,13 +4,13 @@
 //! child download and unpack into it (`download`), and moves the result to the destination (`install`). The staging
 //! directory is always removed, so a failure leaves the destination unchanged.
 
-mod confine;
 pub mod download;
 mod extract;
 mod git;
 mod http;
 mod install;
 mod s3;
+mod sandbox;
 mod staging;
 mod transfer;
 
@@ -26,7 +26,7 @@ use nomadd_taskconfig::artifact::{Getter, Source};
 use rustix::process::{Pid, Signal};
 
 use self::install::Destination;
-use self::staging::Staging;
+use self::staging::StagingDir;
 use crate::process::Failure;
 
 /// How long unpacking may go on after the download's own timeout.
@@ -37,7 +37,7 @@ const RESULT: &str = "result";
 /// A message from one of the threads that read the pipes.
 enum Message {
     Event(ArtifactEvent),
-    ChildEnded,
+    ChildExited,
     Cancelled,
 }
 
@@ -51,7 +51,7 @@ pub fn main() -> ExitCode {
         Err(Failure { reason, recoverability }) => {
             let reason = nomadd_text::without_errno(&reason)
                 .chars()
-                .map(|letter| if letter.is_control() { ' ' } else { letter })
+                .map(|c| if c.is_control() { ' ' } else { c })
                 .take(1000)
                 .collect();
             report(&ArtifactEvent::Failed { reason, recoverability });
@@ -67,14 +67,14 @@ fn run() -> Result<(), Failure> {
     let (request, source) = read_request()?;
     let ArtifactRequest { artifact, config } = &request;
     let destination = Destination::new(&artifact.root, &artifact.destination)?;
-    let staging = Staging::new(&artifact.root).map_err(|error| disk_failure(&error))?;
+    let staging = StagingDir::new(&artifact.root).map_err(|error| disk_failure(&error))?;
     let (sender, messages) = mpsc::sync_channel(16);
-    let child = Download::start(&request, &staging, sender.clone()).map_err(Failure::host)?;
+    let child = DownloadProcess::spawn(&request, &staging, sender.clone()).map_err(Failure::from_host_error)?;
     std::thread::spawn(move || {
-        wait_for_end_of_input();
+        wait_for_stdin_eof();
         drop(sender.send(Message::Cancelled));
     });
-    let downloaded = forward_progress(&messages, timeout(config, source.getter));
+    let downloaded = forward_progress(&messages, download_timeout(config, source.getter));
     // Nothing may write to the staging directory while it is inspected.
     drop(child);
     downloaded?;
@@ -98,7 +98,7 @@ fn read_line<T: serde::de::DeserializeOwned>(reader: &mut impl BufRead) -> Optio
 }
 
 /// Returns when the parent process closes the pipe or exits.
-fn wait_for_end_of_input() {
+fn wait_for_stdin_eof() {
     drop(io::copy(&mut io::stdin(), &mut io::sink()));
 }
 
@@ -109,17 +109,17 @@ fn report(event: &ArtifactEvent) {
 }
 
 /// Returns the download timeout and the configuration key that sets it.
-fn timeout(config: &ArtifactConfig, getter: Getter) -> Option<(Duration, &'static str)> {
-    let (limit, key) = match getter {
+fn download_timeout(config: &ArtifactConfig, getter: Getter) -> Option<(Duration, &'static str)> {
+    let (duration, key) = match getter {
         Getter::Http => (config.http_read_timeout, "http_read_timeout"),
         Getter::Git => (config.git_timeout, "git_timeout"),
         Getter::S3 => (config.s3_timeout, "s3_timeout"),
     };
-    (!limit.is_zero()).then_some((limit, key))
+    (!duration.is_zero()).then_some((duration, key))
 }
 
-fn timed_out((limit, key): (Duration, &str)) -> Failure {
-    Failure::recoverable(format!("it did not finish within {limit:?} (client.artifact.{key})"))
+fn timeout_failure((duration, key): (Duration, &str)) -> Failure {
+    Failure::recoverable(format!("it did not finish within {duration:?} (client.artifact.{key})"))
 }
 
 fn disk_failure(error: &io::Error) -> Failure {
@@ -134,30 +134,30 @@ fn disk_failure(error: &io::Error) -> Failure {
 /// Forwards progress events until the child has finished.
 fn forward_progress(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Result<(), Failure> {
     let started = Instant::now();
-    let (limit, key) = timeout.unwrap_or((Duration::MAX, ""));
+    let (duration, key) = timeout.unwrap_or((Duration::MAX, ""));
     loop {
-        match messages.recv_timeout(limit.saturating_add(UNPACK_GRACE).saturating_sub(started.elapsed())) {
+        match messages.recv_timeout(duration.saturating_add(UNPACK_GRACE).saturating_sub(started.elapsed())) {
             Ok(Message::Event(ArtifactEvent::Done)) => return Ok(()),
             Ok(Message::Event(ArtifactEvent::Failed { reason, recoverability })) => {
                 return Err(Failure { reason, recoverability });
             }
             Ok(Message::Event(progress)) => report(&progress),
             Ok(Message::Cancelled) => return Err(Failure::recoverable("it was cancelled")),
-            Ok(Message::ChildEnded) | Err(RecvTimeoutError::Disconnected) => {
+            Ok(Message::ChildExited) | Err(RecvTimeoutError::Disconnected) => {
                 return Err(Failure::recoverable(
                     "the download process exited without a result; its memory limit is 512 MB",
                 ));
             }
-            Err(RecvTimeoutError::Timeout) => return Err(timed_out((limit, key))),
+            Err(RecvTimeoutError::Timeout) => return Err(timeout_failure((duration, key))),
         }
     }
 }
 
 /// The confined child. Dropping it kills its process group, which includes git.
-struct Download(Child);
+struct DownloadProcess(Child);
 
-impl Download {
-    fn start(request: &ArtifactRequest, staging: &Staging, messages: SyncSender<Message>) -> io::Result<Self> {
+impl DownloadProcess {
+    fn spawn(request: &ArtifactRequest, staging: &StagingDir, messages: SyncSender<Message>) -> io::Result<Self> {
         // Orphans of the child become children of this process, which can then wait for them.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let mut command = Command::new("/proc/self/exe");
@@ -172,13 +172,13 @@ impl Download {
         std::thread::spawn(move || {
             let mut stdout = BufReader::new(stdout);
             while read_line(&mut stdout).is_some_and(|event| messages.send(Message::Event(event)).is_ok()) {}
-            drop(messages.send(Message::ChildEnded));
+            drop(messages.send(Message::ChildExited));
         });
         Ok(child)
     }
 }
 
-impl Drop for Download {
+impl Drop for DownloadProcess {
     fn drop(&mut self) {
         let group = Pid::from_child(&self.0);
         // The child is not reaped yet, so its process group ID cannot have been reused.

@@ -10,26 +10,26 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use nomadd_oci::wire::{Copy, Limits};
+use nomadd_oci::wire::{CopyRequest, Limits};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
 };
 
 use crate::process;
-use crate::space::{self, Space};
+use crate::space::{self, SpaceMonitor};
 
-const OPAQUE: &str = "trusted.overlay.opaque";
+const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 /// The size limit of one extended attribute, and of the list of attribute names.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Runs the `copy` subcommand.
 pub fn main(argument: &str) -> ExitCode {
-    let copied = process::limit().and_then(|()| {
-        let Copy { layers, to } = serde_json::from_str(argument)?;
-        let to = open(CWD, &to)?;
-        layers.iter().try_for_each(|layer| LayerCopier::new(&to)?.merge(&open(CWD, layer)?, &to, Path::new("")))
+    let result = process::set_resource_limits().and_then(|()| {
+        let CopyRequest { layers, to } = serde_json::from_str(argument)?;
+        let to = open_dir(CWD, &to)?;
+        layers.iter().try_for_each(|layer| LayerCopier::new(&to)?.merge(&open_dir(CWD, layer)?, &to, Path::new("")))
     });
-    match copied {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{}", nomadd_text::error_chain(&error));
@@ -38,7 +38,7 @@ pub fn main(argument: &str) -> ExitCode {
     }
 }
 
-fn open(parent_fd: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
+fn open_dir(parent_fd: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent_fd, name, flags, Mode::empty())?)
 }
@@ -46,26 +46,26 @@ fn open(parent_fd: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::
 /// Copies one layer.
 struct LayerCopier<'a> {
     /// The destination directory.
-    top: &'a OwnedFd,
-    space: Space,
+    root: &'a OwnedFd,
+    space: SpaceMonitor,
     /// The remaining size budget.
     bytes_left: u64,
     /// The destination paths of hard-linked files copied so far, by device and inode.
-    linked: BTreeMap<(u64, u64), PathBuf>,
+    hard_links: BTreeMap<(u64, u64), PathBuf>,
 }
 
 impl<'a> LayerCopier<'a> {
-    fn new(top: &'a OwnedFd) -> io::Result<Self> {
-        let Limits { layer_bytes, min_free_bytes, .. } = Limits::default();
-        let space = Space::new(top.try_clone()?.into(), min_free_bytes);
-        Ok(Self { top, space, bytes_left: layer_bytes, linked: BTreeMap::new() })
+    fn new(root: &'a OwnedFd) -> io::Result<Self> {
+        let Limits { max_layer_bytes, min_free_bytes, .. } = Limits::default();
+        let space = SpaceMonitor::new(root.try_clone()?.into(), min_free_bytes);
+        Ok(Self { root, space, bytes_left: max_layer_bytes, hard_links: BTreeMap::new() })
     }
 
     /// Merges `from` into `to`, which is at `path` below the destination.
     fn merge(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
         let stat = rustix::fs::fstat(from)?;
         if !path.as_os_str().is_empty() && is_opaque(from) {
-            empty(to)?;
+            clear_dir(to)?;
         }
         let mut names = Vec::new();
         for entry in Dir::read_from(from)? {
@@ -81,9 +81,9 @@ impl<'a> LayerCopier<'a> {
             let is_directory =
                 existing.is_some_and(|existing| FileType::from_raw_mode(existing.st_mode) == FileType::Directory);
             if existing.is_some() && !(is_directory && kind == FileType::Directory) {
-                remove(to, &name, is_directory)?;
+                remove_entry(to, &name, is_directory)?;
             }
-            self.space.take(space::ENTRY)?;
+            self.space.record_write(space::BYTES_PER_ENTRY)?;
             let relative = path.join(OsStr::from_bytes(name.as_bytes()));
             match kind {
                 FileType::CharacterDevice if entry_stat.st_rdev == 0 => {}
@@ -91,14 +91,14 @@ impl<'a> LayerCopier<'a> {
                     if !is_directory {
                         rustix::fs::mkdirat(to, &name, Mode::from(0o700))?;
                     }
-                    self.merge(&open(from, &name)?, &open(to, &name)?, &relative)?;
+                    self.merge(&open_dir(from, &name)?, &open_dir(to, &name)?, &relative)?;
                 }
-                FileType::RegularFile => match self.linked.get(&(entry_stat.st_dev, entry_stat.st_ino)) {
-                    Some(first) => self.link(first, to, &name)?,
+                FileType::RegularFile => match self.hard_links.get(&(entry_stat.st_dev, entry_stat.st_ino)) {
+                    Some(original) => self.copy_hard_link(original, to, &name)?,
                     None => {
-                        self.file(from, to, &name, &entry_stat)?;
+                        self.copy_file(from, to, &name, &entry_stat)?;
                         if entry_stat.st_nlink > 1 {
-                            self.linked.insert((entry_stat.st_dev, entry_stat.st_ino), relative);
+                            self.hard_links.insert((entry_stat.st_dev, entry_stat.st_ino), relative);
                         }
                     }
                 },
@@ -117,22 +117,23 @@ impl<'a> LayerCopier<'a> {
     }
 
     /// Creates a hard link to a file that was already copied.
-    fn link(&self, first: &Path, to: &OwnedFd, name: &CString) -> io::Result<()> {
-        let directory = first.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fn copy_hard_link(&self, original: &Path, to: &OwnedFd, name: &CString) -> io::Result<()> {
+        let directory =
+            original.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let directory = rustix::fs::openat2(self.top, directory, flags, Mode::empty(), resolve)?;
-        Ok(rustix::fs::linkat(&directory, first.file_name().unwrap_or_default(), to, name, AtFlags::empty())?)
+        let directory = rustix::fs::openat2(self.root, directory, flags, Mode::empty(), resolve)?;
+        Ok(rustix::fs::linkat(&directory, original.file_name().unwrap_or_default(), to, name, AtFlags::empty())?)
     }
 
-    fn file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CString, stat: &Stat) -> io::Result<()> {
+    fn copy_file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CString, stat: &Stat) -> io::Result<()> {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let too_large = || io::Error::new(io::ErrorKind::FileTooLarge, "the content exceeds the size limit of a layer");
         self.bytes_left = self.bytes_left.checked_sub(size).ok_or_else(too_large)?;
         let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let source = rustix::fs::openat(from, name, flags | OFlags::RDONLY, Mode::empty())?;
-        let new = flags | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
-        let target = rustix::fs::openat(to, name, new, Mode::from(0o600))?;
+        let create_flags = flags | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+        let target = rustix::fs::openat(to, name, create_flags, Mode::from(0o600))?;
         let (mut reader, mut writer) = (std::fs::File::from(source), std::fs::File::from(target));
         self.space.copy(&mut reader, &mut writer)?;
         apply_metadata(&reader.into(), &writer.into(), stat)
@@ -153,16 +154,16 @@ fn apply_metadata(from: &OwnedFd, to: &OwnedFd, stat: &Stat) -> io::Result<()> {
         let length = rustix::fs::fgetxattr(from, name, &mut value[..])?;
         rustix::fs::fsetxattr(to, name, &value[..length], XattrFlags::empty())?;
     }
-    Ok(rustix::fs::futimens(to, &times(stat))?)
+    Ok(rustix::fs::futimens(to, &timestamps(stat))?)
 }
 
 fn apply_metadata_at(to: &OwnedFd, name: &CString, stat: &Stat) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
     rustix::fs::chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    Ok(rustix::fs::utimensat(to, name, &times(stat), AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(rustix::fs::utimensat(to, name, &timestamps(stat), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-fn times(stat: &Stat) -> Timestamps {
+fn timestamps(stat: &Stat) -> Timestamps {
     let time = |seconds, nanoseconds: u64| Timespec { tv_sec: seconds, tv_nsec: nanoseconds.cast_signed() };
     Timestamps {
         last_access: time(stat.st_atime, stat.st_atime_nsec),
@@ -172,24 +173,24 @@ fn times(stat: &Stat) -> Timestamps {
 
 fn is_opaque(directory: &OwnedFd) -> bool {
     let mut value = [0; 8];
-    rustix::fs::fgetxattr(directory, OPAQUE, &mut value[..]).is_ok_and(|length| &value[..length] == b"y")
+    rustix::fs::fgetxattr(directory, OPAQUE_XATTR, &mut value[..]).is_ok_and(|length| &value[..length] == b"y")
 }
 
-fn empty(directory: &OwnedFd) -> io::Result<()> {
+fn clear_dir(directory: &OwnedFd) -> io::Result<()> {
     let entries: Vec<_> = Dir::read_from(directory)?.collect::<Result<_, _>>()?;
     for entry in entries {
         let name = entry.file_name();
         if !matches!(name.to_bytes(), b"." | b"..") {
             let stat = rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            remove(directory, name, FileType::from_raw_mode(stat.st_mode) == FileType::Directory)?;
+            remove_entry(directory, name, FileType::from_raw_mode(stat.st_mode) == FileType::Directory)?;
         }
     }
     Ok(())
 }
 
-fn remove(parent_fd: &OwnedFd, name: &std::ffi::CStr, is_directory: bool) -> io::Result<()> {
+fn remove_entry(parent_fd: &OwnedFd, name: &std::ffi::CStr, is_directory: bool) -> io::Result<()> {
     if is_directory {
-        empty(&open(parent_fd, name)?)?;
+        clear_dir(&open_dir(parent_fd, name)?)?;
         return Ok(rustix::fs::unlinkat(parent_fd, name, AtFlags::REMOVEDIR)?);
     }
     Ok(rustix::fs::unlinkat(parent_fd, name, AtFlags::empty())?)

@@ -15,9 +15,9 @@ use crate::process::Failure;
 /// The size limit of a config file or a credential helper's output, in bytes.
 const MAX_INPUT_BYTES: u64 = 1 << 20;
 /// The user name that marks the password as an identity token.
-const TOKEN: &str = "<token>";
+const IDENTITY_TOKEN_USER: &str = "<token>";
 /// The message of a credential helper that has no entry for a registry.
-const NOT_FOUND: &str = "credentials not found in native keychain";
+const NOT_FOUND_MESSAGE: &str = "credentials not found in native keychain";
 
 /// The credentials for one registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,14 +35,14 @@ pub enum RegistryAuth {
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 struct ConfigFile {
-    auths: BTreeMap<String, Login>,
+    auths: BTreeMap<String, AuthEntry>,
     creds_store: String,
     cred_helpers: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Login {
+struct AuthEntry {
     auth: Secret,
     username: String,
     password: Secret,
@@ -73,7 +73,7 @@ pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, F
     }
     let in_file = file.as_ref().map_or(Ok(None), |file| from_file(file, registry));
     let found = match (in_file, helper) {
-        (Ok(None), Some(helper)) => from_helper(helper, &keys(registry)[0]),
+        (Ok(None), Some(helper)) => from_helper(helper, &config_keys(registry)[0]),
         (in_file, _) => in_file,
     };
     match found {
@@ -87,7 +87,7 @@ pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, F
 }
 
 /// Returns the keys under which a Docker config file may list a registry.
-fn keys(registry: &str) -> Vec<String> {
+fn config_keys(registry: &str) -> Vec<String> {
     match registry {
         "docker.io" => ["https://index.docker.io/v1/", "docker.io", "index.docker.io", "https://index.docker.io/v1"]
             .map(str::to_owned)
@@ -99,18 +99,20 @@ fn keys(registry: &str) -> Vec<String> {
 }
 
 fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> {
-    let fail = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
-    let text = nomadd_fs::read_text(path, MAX_INPUT_BYTES).map_err(|error| fail(&error.kind))?;
+    let format_error = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
+    let text = nomadd_fs::read_text(path, MAX_INPUT_BYTES).map_err(|error| format_error(&error.kind))?;
     // A serde error may quote the input, which holds secrets, so only the position is reported.
-    let position_error =
-        |error: serde_json::Error| fail(&format!("line {} is not valid in Docker's config.json format", error.line()));
+    let position_error = |error: serde_json::Error| {
+        format_error(&format!("line {} is not valid in Docker's config.json format", error.line()))
+    };
     let config: ConfigFile = serde_json::from_str(&text).map_err(position_error)?;
-    let keys = keys(registry);
+    let keys = config_keys(registry);
     if let Some((key, helper)) = keys.iter().find_map(|key| config.cred_helpers.get_key_value(key)) {
         return from_helper(helper, key);
     }
-    if let Some(login) = keys.iter().find_map(|key| config.auths.get(key)) {
-        let Login { auth: Secret(auth), username, password: Secret(password), identitytoken, registrytoken } = login;
+    if let Some(entry) = keys.iter().find_map(|key| config.auths.get(key)) {
+        let AuthEntry { auth: Secret(auth), username, password: Secret(password), identitytoken, registrytoken } =
+            entry;
         if !registrytoken.0.is_empty() {
             return Ok(Some(RegistryAuth::Bearer(registrytoken.clone())));
         }
@@ -124,7 +126,7 @@ fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String
             let decoded = STANDARD.decode(auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
             let decoded = decoded.as_deref().and_then(|text| text.split_once(':'));
             let (user, password) =
-                decoded.ok_or_else(|| fail(&"an auth value is not the base64 encoding of USER:PASSWORD"))?;
+                decoded.ok_or_else(|| format_error(&"an auth value is not the base64 encoding of USER:PASSWORD"))?;
             return Ok(Some(RegistryAuth::Basic(user.to_owned(), Secret(password.trim_end_matches('\0').to_owned()))));
         }
     }
@@ -140,29 +142,29 @@ fn from_helper(name: &str, registry: &str) -> Result<Option<RegistryAuth>, Strin
         return Err(format!("{name:?} is not the name of a credential helper"));
     }
     let program = format!("docker-credential-{name}");
-    let fail = |reason: &dyn std::fmt::Display| format!("{program}: {reason}");
+    let format_error = |reason: &dyn std::fmt::Display| format!("{program}: {reason}");
     let mut command = Command::new(&program);
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = command.spawn().map_err(|error| fail(&error))?;
+    let mut child = command.spawn().map_err(|error| format_error(&error))?;
     if let Some(mut stdin) = child.stdin.take() {
         // If the helper does not read its input, the missing output reports the failure.
         drop(stdin.write_all(registry.as_bytes()));
     }
     let mut text = String::new();
     if let Some(stdout) = child.stdout.take() {
-        stdout.take(MAX_INPUT_BYTES).read_to_string(&mut text).map_err(|error| fail(&error))?;
+        stdout.take(MAX_INPUT_BYTES).read_to_string(&mut text).map_err(|error| format_error(&error))?;
     }
-    let status = child.wait().map_err(|error| fail(&error))?;
-    if text.trim() == NOT_FOUND {
+    let status = child.wait().map_err(|error| format_error(&error))?;
+    if text.trim() == NOT_FOUND_MESSAGE {
         return Ok(None);
     }
     if !status.success() {
         let excerpt: String = text.trim().chars().take(200).collect();
-        return Err(fail(&format!("{status} {excerpt}")));
+        return Err(format_error(&format!("{status} {excerpt}")));
     }
     let HelperResponse { username, secret: Secret(secret) } =
-        serde_json::from_str(&text).map_err(|_| fail(&"its output has no Username and Secret"))?;
-    Ok(Some(match username == TOKEN {
+        serde_json::from_str(&text).map_err(|_| format_error(&"its output has no Username and Secret"))?;
+    Ok(Some(match username == IDENTITY_TOKEN_USER {
         true => RegistryAuth::IdentityToken(Secret(secret)),
         false => RegistryAuth::Basic(username, Secret(secret)),
     }))
@@ -174,16 +176,16 @@ mod tests {
 
     use super::*;
 
-    fn check(config: &str, image: &str, expected: Result<RegistryAuth, &str>) {
+    fn assert_auth(config: &str, image: &str, expected: Result<RegistryAuth, &str>) {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), config).unwrap();
         let credentials = Credentials { file: Some(file.path().to_owned()), ..Credentials::default() };
         let found = find(&credentials, Reference::parse(image).unwrap().registry());
         match expected {
             Ok(expected) => assert_eq!(found.unwrap(), expected),
-            Err(part) => {
+            Err(fragment) => {
                 let Failure { reason, .. } = found.unwrap_err();
-                assert!(reason.contains(part) && !reason.contains("hunter2"), "{reason}");
+                assert!(reason.contains(fragment) && !reason.contains("hunter2"), "{reason}");
                 let soft = Credentials { soft_fail: true, ..credentials };
                 assert_eq!(find(&soft, Reference::parse(image).unwrap().registry()).unwrap(), RegistryAuth::Anonymous);
             }
@@ -195,21 +197,25 @@ mod tests {
         let basic = |user: &str, password: &str| Ok(RegistryAuth::Basic(user.to_owned(), Secret(password.to_owned())));
         let auth = STANDARD.encode("me:hunter2:x");
         let hub = format!(r#"{{"auths":{{"https://index.docker.io/v1/":{{"auth":"{auth}"}}}}}}"#);
-        check(&hub, "redis", basic("me", "hunter2:x"));
-        check(&hub, "ghcr.io/a/b", Ok(RegistryAuth::Anonymous));
+        assert_auth(&hub, "redis", basic("me", "hunter2:x"));
+        assert_auth(&hub, "ghcr.io/a/b", Ok(RegistryAuth::Anonymous));
         let task_auth = r#"{"auths":{"r.example:5000":{"username":"u","password":"p"}}}"#;
-        check(task_auth, "r.example:5000/x", basic("u", "p"));
-        check(
+        assert_auth(task_auth, "r.example:5000/x", basic("u", "p"));
+        assert_auth(
             r#"{"auths":{"r.example":{"auth":"hunter2"}}}"#,
             "r.example/x",
             Err("not the base64 encoding of USER:PASSWORD"),
         );
-        check(
+        assert_auth(
             r#"{"auths":{"r.example":"hunter2"}}"#,
             "r.example/x",
             Err("line 1 is not valid in Docker's config.json format"),
         );
-        check(r#"{"credsStore":"no-such"}"#, "r.example/x", Err("docker-credential-no-such"));
-        check(r#"{"credHelpers":{"r.example":"../x"}}"#, "r.example/x", Err("is not the name of a credential helper"));
+        assert_auth(r#"{"credsStore":"no-such"}"#, "r.example/x", Err("docker-credential-no-such"));
+        assert_auth(
+            r#"{"credHelpers":{"r.example":"../x"}}"#,
+            "r.example/x",
+            Err("is not the name of a credential helper"),
+        );
     }
 }

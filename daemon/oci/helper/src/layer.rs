@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
-use nomadd_oci::wire::{Limits, Unpack, Unpacked};
+use nomadd_oci::wire::{Limits, UnpackRequest, UnpackResponse};
 use nomadd_oci::{Digest, Store};
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
@@ -26,31 +26,41 @@ pub struct LayerWriter<'a> {
     size: Option<u64>,
     child: Child,
     pipe: Option<ChildStdin>,
-    hash: Sha256,
+    hasher: Sha256,
     /// The number of bytes received.
     pub received: u64,
     has_failed: bool,
-    done: bool,
+    committed: bool,
 }
 
 impl<'a> LayerWriter<'a> {
     /// Starts unpacking a layer. The caller holds the layer's lock; `size` comes from the manifest.
-    pub fn begin(store: &'a Store, digest: Digest, size: Option<u64>, limits: Limits) -> Result<Self, Failure> {
-        let directory = store.begin_layer(&digest).map_err(Failure::host)?;
-        let started = start(&directory, limits).map_err(Failure::host);
-        let (child, pipe) = started.inspect_err(|_| store.abandon_layer(&digest))?;
-        Ok(Self { store, digest, size, child, pipe, hash: Sha256::new(), received: 0, has_failed: false, done: false })
+    pub fn start(store: &'a Store, digest: Digest, size: Option<u64>, limits: Limits) -> Result<Self, Failure> {
+        let directory = store.begin_layer(&digest).map_err(Failure::from_host_error)?;
+        let spawned = spawn_unpacker(&directory, limits).map_err(Failure::from_host_error);
+        let (child, pipe) = spawned.inspect_err(|_| store.abandon_layer(&digest))?;
+        Ok(Self {
+            store,
+            digest,
+            size,
+            child,
+            pipe,
+            hasher: Sha256::new(),
+            received: 0,
+            has_failed: false,
+            committed: false,
+        })
     }
 
     /// Writes the next chunk of the blob.
-    pub async fn take(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.received += bytes.len() as u64;
         if let Some(size) = self.size.filter(|size| self.received > *size) {
             return Err(Failure::unrecoverable(format!(
                 "it is longer than the {size} bytes that its manifest declares"
             )));
         }
-        self.hash.update(bytes);
+        self.hasher.update(bytes);
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
         match pipe.write_all(bytes).await {
             Ok(()) => Ok(()),
@@ -78,7 +88,7 @@ impl<'a> LayerWriter<'a> {
             let received = self.received;
             return Err(Failure::recoverable(format!("it ends after {received} of {size} bytes")));
         }
-        let actual: [u8; 32] = self.hash.finalize_reset().into();
+        let actual: [u8; 32] = self.hasher.finalize_reset().into();
         let actual = Digest::from(actual);
         if actual != self.digest {
             return Err(Failure::unrecoverable(format!(
@@ -90,20 +100,20 @@ impl<'a> LayerWriter<'a> {
             drop(pipe.shutdown().await);
         }
         let (bytes, entries) = self.read_result().await?;
-        self.store.finish_layer(&self.digest, bytes, entries).map_err(Failure::host)?;
-        self.done = true;
+        self.store.finish_layer(&self.digest, bytes, entries).map_err(Failure::from_host_error)?;
+        self.committed = true;
         Ok(())
     }
 
     async fn read_result(&mut self) -> Result<(u64, u64), Failure> {
         let mut text = Vec::new();
         if let Some(stdout) = &mut self.child.stdout {
-            stdout.take(MAX_RESPONSE_BYTES).read_to_end(&mut text).await.map_err(Failure::host)?;
+            stdout.take(MAX_RESPONSE_BYTES).read_to_end(&mut text).await.map_err(Failure::from_host_error)?;
         }
-        let status = self.child.wait().await.map_err(Failure::host)?;
+        let status = self.child.wait().await.map_err(Failure::from_host_error)?;
         match serde_json::from_slice(&text) {
-            Ok(Unpacked::Done { bytes, entries }) => Ok((bytes, entries)),
-            Ok(Unpacked::Failed { reason, recoverability }) => Err(Failure { reason, recoverability }),
+            Ok(UnpackResponse::Done { bytes, entries }) => Ok((bytes, entries)),
+            Ok(UnpackResponse::Failed { reason, recoverability }) => Err(Failure { reason, recoverability }),
             Err(_) => Err(unexpected_exit(status)),
         }
     }
@@ -111,7 +121,7 @@ impl<'a> LayerWriter<'a> {
 
 impl Drop for LayerWriter<'_> {
     fn drop(&mut self) {
-        if !self.done {
+        if !self.committed {
             // The process may have exited already. The partial layer is removed in either case.
             drop(self.child.start_kill());
             while matches!(self.child.try_wait(), Ok(None)) {
@@ -134,8 +144,8 @@ fn unexpected_exit(status: ExitStatus) -> Failure {
     ))
 }
 
-fn start(directory: &Path, limits: Limits) -> std::io::Result<(Child, Option<ChildStdin>)> {
-    let request = serde_json::to_string(&Unpack { directory: directory.to_owned(), limits })?;
+fn spawn_unpacker(directory: &Path, limits: Limits) -> std::io::Result<(Child, Option<ChildStdin>)> {
+    let request = serde_json::to_string(&UnpackRequest { directory: directory.to_owned(), limits })?;
     let mut command = Command::new("/proc/self/exe");
     // Set `argv[0]`, because an installed agent is a multi-call binary.
     command

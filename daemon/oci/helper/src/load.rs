@@ -9,15 +9,15 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::process::ExitCode;
 
-use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, read_config};
+use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, parse_config};
 use nomadd_oci::wire::{Event, Limits, Platform, Request};
 use nomadd_oci::{Digest, Reference, Store};
 use serde::Deserialize;
 
-use crate::archive::{Archive, Kind};
+use crate::archive::{Archive, EntryKind};
 use crate::layer::LayerWriter;
 use crate::process::{self, Failure};
-use crate::space::{self, Space};
+use crate::space::{self, SpaceMonitor};
 
 /// The maximum number of files in an image archive.
 const MAX_FILES: usize = 4096;
@@ -32,67 +32,71 @@ pub fn main(argument: &str) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(failure) => {
-            process::fail(failure);
+            process::report_failure(failure);
             ExitCode::FAILURE
         }
     }
 }
 
 fn run(argument: &str) -> Result<Digest, Failure> {
-    process::limit().map_err(Failure::host)?;
-    let Request::Load { store, reference, platform, limits } = serde_json::from_str(argument).map_err(Failure::host)?
+    process::set_resource_limits().map_err(Failure::from_host_error)?;
+    let Request::Load { store, reference, platform, limits } =
+        serde_json::from_str(argument).map_err(Failure::from_host_error)?
     else {
         return Err(Failure::unrecoverable("expected a load request"));
     };
-    let store = Store::at(store);
+    let store = Store::from_existing(store);
     let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
-    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::host)?);
-    let _store_lock = store.lock_shared().map_err(Failure::host)?;
+    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::from_host_error)?);
+    let _store_lock = store.lock_shared().map_err(Failure::from_host_error)?;
     let file = decompress(file, &store, &limits)?;
-    let files = index(&file)?;
-    let load = Load { store: &store, reference: &reference, platform: &platform, limits, file: &file, files };
+    let files = index_archive(&file)?;
+    let loader = Loader { store: &store, reference: &reference, platform: &platform, limits, file: &file, files };
     // Newer archives have both files. Prefer the OCI layout, which describes its layers.
-    let (manifest, fetched) = match (load.files.contains_key("manifest.json"), load.files.contains_key("index.json")) {
-        (true, true) => load.load_oci_layout().or_else(|_| load.load_docker_archive())?,
-        (true, false) => load.load_docker_archive()?,
-        (false, true) => load.load_oci_layout()?,
-        (false, false) => {
-            return Err(Failure::unrecoverable(
-                "it has neither manifest.json (docker save) nor index.json (an OCI layout), so it is not an image \
+    let (manifest, new_layers) =
+        match (loader.files.contains_key("manifest.json"), loader.files.contains_key("index.json")) {
+            (true, true) => loader.load_oci_layout().or_else(|_| loader.load_docker_archive())?,
+            (true, false) => loader.load_docker_archive()?,
+            (false, true) => loader.load_oci_layout()?,
+            (false, false) => {
+                return Err(Failure::unrecoverable(
+                    "it has neither manifest.json (docker save) nor index.json (an OCI layout), so it is not an image \
                  archive",
-            ));
-        }
-    };
+                ));
+            }
+        };
     // Stored under its tag alone, the image would replace the registry's image for every job on this host.
     let name = if reference.digest().is_some() { reference.clone() } else { reference.pinned(manifest) };
-    store.put_name(&name, manifest, None).map_err(Failure::host)?;
-    store.sync(&fetched).map_err(Failure::host)?;
+    store.put_name(&name, manifest, None).map_err(Failure::from_host_error)?;
+    store.sync(&new_layers).map_err(Failure::from_host_error)?;
     Ok(manifest)
 }
 
 /// Returns the archive as a seekable file. A compressed archive is first decompressed into the store's temporary
 /// directory.
 fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Failure> {
-    let mut start = [0; 4];
-    let read = file.read_at(&mut start, 0).map_err(Failure::host)?;
-    file.seek(SeekFrom::Start(0)).map_err(Failure::host)?;
-    let compressed = match &start[..read] {
+    let mut magic = [0; 4];
+    let read = file.read_at(&mut magic, 0).map_err(Failure::from_host_error)?;
+    file.seek(SeekFrom::Start(0)).map_err(Failure::from_host_error)?;
+    let compressed = match &magic[..read] {
         [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(file)) as Box<dyn Read>,
-        [0x28, 0xb5, 0x2f, 0xfd] => {
-            Box::new(ruzstd::decoding::StreamingDecoder::new(io::BufReader::new(file)).map_err(Failure::host)?)
-        }
+        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(
+            ruzstd::decoding::StreamingDecoder::new(io::BufReader::new(file)).map_err(Failure::from_host_error)?,
+        ),
         _ => return Ok(file),
     };
     let path = store.root().join("tmp").join(format!("archive.{}", std::process::id()));
     let mut options = File::options();
-    let mut decompressed = options.read(true).write(true).create_new(true).open(&path).map_err(Failure::host)?;
-    let mut space = Space::new(decompressed.try_clone().map_err(Failure::host)?, limits.min_free_bytes);
+    let mut decompressed =
+        options.read(true).write(true).create_new(true).open(&path).map_err(Failure::from_host_error)?;
+    let mut space =
+        SpaceMonitor::new(decompressed.try_clone().map_err(Failure::from_host_error)?, limits.min_free_bytes);
     // Only the open descriptor is needed.
-    std::fs::remove_file(&path).map_err(Failure::host)?;
-    let max = limits.layer_bytes;
+    std::fs::remove_file(&path).map_err(Failure::from_host_error)?;
+    let max = limits.max_layer_bytes;
     let written = space.check().and_then(|()| space.copy(&mut compressed.take(max + 1), &mut decompressed));
     let written = written.map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::full(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::disk_full(),
         _ => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),
     })?;
     if written > max {
@@ -108,20 +112,21 @@ enum Location {
     Link(String),
 }
 
-fn index(file: &File) -> Result<BTreeMap<String, Location>, Failure> {
+fn index_archive(file: &File) -> Result<BTreeMap<String, Location>, Failure> {
     let mut archive = Archive::new(io::BufReader::with_capacity(64 << 10, PositionedReader { file, position: 0 }));
     let mut files = BTreeMap::new();
-    while let Some(entry) = archive.next()? {
-        let name = String::from_utf8(entry.path).ok().and_then(|name| join("", &name));
+    while let Some(entry) = archive.next_entry()? {
+        let name = String::from_utf8(entry.path).ok().and_then(|name| join_within_archive("", &name));
         let Some(name) = name else { continue };
         let location = match entry.kind {
-            Kind::File => Location::Content { offset: archive.position(), size: entry.size },
-            Kind::Symlink | Kind::HardLink => {
+            EntryKind::File => Location::Content { offset: archive.position(), size: entry.size },
+            EntryKind::Symlink | EntryKind::HardLink => {
                 let directory = match entry.kind {
-                    Kind::Symlink => name.rsplit_once('/').map_or("", |(directory, _)| directory),
+                    EntryKind::Symlink => name.rsplit_once('/').map_or("", |(directory, _)| directory),
                     _ => "",
                 };
-                let target = String::from_utf8(entry.link).ok().and_then(|link| join(directory, &link));
+                let target =
+                    String::from_utf8(entry.link_target).ok().and_then(|link| join_within_archive(directory, &link));
                 match target {
                     Some(target) => Location::Link(target),
                     None => continue,
@@ -154,7 +159,7 @@ impl Read for PositionedReader<'_> {
 }
 
 /// Joins `name` to `directory` and resolves `.` and `..`. Returns `None` if the result escapes the archive.
-fn join(directory: &str, name: &str) -> Option<String> {
+fn join_within_archive(directory: &str, name: &str) -> Option<String> {
     let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in name.split('/') {
         match part {
@@ -179,7 +184,7 @@ struct DockerManifestEntry {
     layers: Vec<String>,
 }
 
-struct Load<'a> {
+struct Loader<'a> {
     store: &'a Store,
     reference: &'a Reference,
     platform: &'a Platform,
@@ -188,7 +193,7 @@ struct Load<'a> {
     files: BTreeMap<String, Location>,
 }
 
-impl Load<'_> {
+impl Loader<'_> {
     fn load_docker_archive(&self) -> Result<(Digest, Vec<Digest>), Failure> {
         let text = self.read_document("manifest.json")?;
         let malformed =
@@ -208,7 +213,7 @@ impl Load<'_> {
         };
         let config = self.read_document(&image.config)?;
         let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
-        let (_, digests) = read_config(&config, self.platform).map_err(reject)?;
+        let (_, digests) = parse_config(&config, self.platform).map_err(reject)?;
         if digests.len() != image.layers.len() {
             let (actual_count, listed_count) = (image.layers.len(), digests.len());
             return Err(Failure::unrecoverable(format!(
@@ -224,9 +229,9 @@ impl Load<'_> {
                 path.clone(),
             ));
         }
-        let fetched = self.layers(&layers)?;
+        let new_layers = self.unpack_layers(&layers)?;
         let size = config.len() as u64;
-        let digest = self.store.put_blob(&config).map_err(Failure::host)?;
+        let digest = self.store.put_blob(&config).map_err(Failure::from_host_error)?;
         let media_type = "application/vnd.oci.image.config.v1+json".to_owned();
         let manifest = Manifest {
             schema_version: 2,
@@ -235,16 +240,16 @@ impl Load<'_> {
             layers: layers.into_iter().map(|(layer, _)| layer).collect(),
             manifests: Vec::new(),
         };
-        manifest.check_layers(self.limits.layers).map_err(reject)?;
-        let text = serde_json::to_vec(&manifest).map_err(Failure::host)?;
-        Ok((self.store.put_blob(&text).map_err(Failure::host)?, fetched))
+        manifest.check_layers(self.limits.max_layers).map_err(reject)?;
+        let text = serde_json::to_vec(&manifest).map_err(Failure::from_host_error)?;
+        Ok((self.store.put_blob(&text).map_err(Failure::from_host_error)?, new_layers))
     }
 
     fn load_oci_layout(&self) -> Result<(Digest, Vec<Digest>), Failure> {
         let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
-        let index = Manifest::read(&self.read_document("index.json")?).map_err(reject)?;
+        let index = Manifest::parse(&self.read_document("index.json")?).map_err(reject)?;
         let entry_name = |entry: &Descriptor| {
-            let name = |key: &str| entry.annotations.as_ref().and_then(|all| all.get(key)).cloned();
+            let name = |key: &str| entry.annotations.as_ref().and_then(|annotations| annotations.get(key)).cloned();
             name("io.containerd.image.name").or_else(|| name("org.opencontainers.image.ref.name"))
         };
         let pinned = self.reference.digest();
@@ -254,8 +259,8 @@ impl Load<'_> {
                 return entry.digest == *digest;
             }
             let name = entry_name(entry);
-            let full = name.as_deref().and_then(|name| Reference::parse(name).ok());
-            full.as_ref() == Some(self.reference) || (name.is_some() && name.as_deref() == self.reference.tag())
+            let parsed = name.as_deref().and_then(|name| Reference::parse(name).ok());
+            parsed.as_ref() == Some(self.reference) || (name.is_some() && name.as_deref() == self.reference.tag())
         };
         let entry = match (index.manifests.iter().find(is_requested), &index.manifests[..]) {
             (Some(entry), _) => entry,
@@ -264,26 +269,26 @@ impl Load<'_> {
         };
         let mut digest = entry.digest;
         for _ in 0..3 {
-            let bytes = self.blob(&digest)?;
-            let manifest = Manifest::read(&bytes).map_err(reject)?;
+            let bytes = self.read_blob(&digest)?;
+            let manifest = Manifest::parse(&bytes).map_err(reject)?;
             if !manifest.manifests.is_empty() {
-                digest = manifest.choose(self.platform).map_err(reject)?.digest;
+                digest = manifest.select_platform(self.platform).map_err(reject)?.digest;
                 continue;
             }
-            manifest.check_layers(self.limits.layers).map_err(reject)?;
+            manifest.check_layers(self.limits.max_layers).map_err(reject)?;
             let Some(config) = &manifest.config else {
                 return Err(Failure::unrecoverable("it names no configuration"));
             };
-            let config = self.blob(&config.digest)?;
-            read_config(&config, self.platform).map_err(reject)?;
+            let config = self.read_blob(&config.digest)?;
+            parse_config(&config, self.platform).map_err(reject)?;
             let layers: Vec<_> = manifest
                 .layers
                 .iter()
                 .map(|layer| (layer.clone(), format!("blobs/sha256/{}", layer.digest.hex())))
                 .collect();
-            let fetched = self.layers(&layers)?;
-            self.store.put_blob(&config).map_err(Failure::host)?;
-            return Ok((self.store.put_blob(&bytes).map_err(Failure::host)?, fetched));
+            let new_layers = self.unpack_layers(&layers)?;
+            self.store.put_blob(&config).map_err(Failure::from_host_error)?;
+            return Ok((self.store.put_blob(&bytes).map_err(Failure::from_host_error)?, new_layers));
         }
         Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
@@ -300,43 +305,43 @@ impl Load<'_> {
     }
 
     /// Unpacks the layers that the store does not have.
-    fn layers(&self, layers: &[(Descriptor, String)]) -> Result<Vec<Digest>, Failure> {
+    fn unpack_layers(&self, layers: &[(Descriptor, String)]) -> Result<Vec<Digest>, Failure> {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build().map_err(Failure::host)?;
-        let mut fetched = Vec::new();
+        let runtime = builder.enable_all().build().map_err(Failure::from_host_error)?;
+        let mut new_layers = Vec::new();
         for (Descriptor { digest, .. }, path) in layers {
-            let _lock = self.store.lock_layer(digest).map_err(Failure::host)?;
+            let _lock = self.store.lock_layer(digest).map_err(Failure::from_host_error)?;
             if self.store.layer_metadata(digest).is_some() {
                 continue;
             }
             let with_layer_path =
                 |failure: Failure| Failure { reason: format!("its layer {path}: {}", failure.reason), ..failure };
-            runtime.block_on(self.layer(digest, path)).map_err(with_layer_path)?;
-            fetched.push(*digest);
+            runtime.block_on(self.unpack_layer(digest, path)).map_err(with_layer_path)?;
+            new_layers.push(*digest);
         }
-        Ok(fetched)
+        Ok(new_layers)
     }
 
-    async fn layer(&self, digest: &Digest, path: &str) -> Result<(), Failure> {
+    async fn unpack_layer(&self, digest: &Digest, path: &str) -> Result<(), Failure> {
         let (mut offset, size) = self.locate(path)?;
-        let mut writer = LayerWriter::begin(self.store, *digest, Some(size), self.limits)?;
+        let mut writer = LayerWriter::start(self.store, *digest, Some(size), self.limits)?;
         let mut buffer = vec![0; 256 << 10];
         let end = offset + size;
         while offset < end {
             let max = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
-            let read = self.file.read_at(&mut buffer[..max], offset).map_err(Failure::host)?;
+            let read = self.file.read_at(&mut buffer[..max], offset).map_err(Failure::from_host_error)?;
             if read == 0 {
                 break;
             }
             offset += read as u64;
-            writer.take(&buffer[..read]).await?;
+            writer.write(&buffer[..read]).await?;
         }
         writer.finish().await
     }
 
-    fn blob(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
+    fn read_blob(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
         let bytes = self.read_document(&format!("blobs/sha256/{}", digest.hex()))?;
-        match Digest::of(&bytes) == *digest {
+        match Digest::compute(&bytes) == *digest {
             true => Ok(bytes),
             false => Err(Failure::unrecoverable(format!("its blob {digest} does not match its digest"))),
         }
@@ -348,13 +353,13 @@ impl Load<'_> {
             return Err(Failure::unrecoverable(format!("its file {name:?} of {size} bytes is longer than 1 MB")));
         }
         let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
-        self.file.read_exact_at(&mut bytes, offset).map_err(Failure::host)?;
+        self.file.read_exact_at(&mut bytes, offset).map_err(Failure::from_host_error)?;
         Ok(bytes)
     }
 
     /// Returns the offset and length of a file's content, following links.
     fn locate(&self, name: &str) -> Result<(u64, u64), Failure> {
-        let mut current_path = join("", name);
+        let mut current_path = join_within_archive("", name);
         for _ in 0..MAX_LINKS {
             match current_path.as_ref().and_then(|current_path| self.files.get(current_path)) {
                 Some(Location::Content { offset, size }) => return Ok((*offset, *size)),

@@ -32,15 +32,15 @@ impl Failure {
     }
 
     /// Wraps a local error, such as an I/O error, which counts as recoverable.
-    pub fn host(error: impl Error) -> Self {
+    pub fn from_host_error(error: impl Error) -> Self {
         Self::recoverable(error_chain(&error))
     }
 }
 
 /// Sets this process's resource limits.
-pub fn limit() -> io::Result<()> {
-    let exactly = |max| Rlimit { current: Some(max), maximum: Some(max) };
-    setrlimit(Resource::Data, exactly(MAX_MEMORY_BYTES))?;
+pub fn set_resource_limits() -> io::Result<()> {
+    let fixed_limit = |max| Rlimit { current: Some(max), maximum: Some(max) };
+    setrlimit(Resource::Data, fixed_limit(MAX_MEMORY_BYTES))?;
     // Make the OOM killer pick this process before any task: it handles untrusted input, and the score inherited from
     // the agent is low.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
@@ -50,7 +50,7 @@ pub fn limit() -> io::Result<()> {
         Resource::Nofile,
         Rlimit { current: hard.map_or(Some(4096), |hard| Some(hard.min(4096))), maximum: hard },
     )?;
-    Ok(setrlimit(Resource::Core, exactly(0))?)
+    Ok(setrlimit(Resource::Core, fixed_limit(0))?)
 }
 
 /// Writes one JSON line to standard output.
@@ -65,17 +65,14 @@ pub fn emit(line: &impl Serialize) {
 }
 
 /// Reports a failure to the agent.
-pub fn fail(Failure { reason, recoverability }: Failure) {
+pub fn report_failure(Failure { reason, recoverability }: Failure) {
     // The reason may contain untrusted text, so reduce it to one line of bounded length.
-    let reason: String = without_errno(&reason)
-        .chars()
-        .map(|letter| if letter.is_control() { ' ' } else { letter })
-        .take(2000)
-        .collect();
+    let reason: String =
+        without_errno(&reason).chars().map(|c| if c.is_control() { ' ' } else { c }).take(2000).collect();
     emit(&Event::Failed { reason, recoverability });
 }
 
 /// Returns the start of a server's message as one line.
 pub fn excerpt(text: &str) -> String {
-    text.chars().filter(|letter| !letter.is_control()).take(200).collect()
+    text.chars().filter(|c| !c.is_control()).take(200).collect()
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, read_config};
+use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, parse_config};
 use nomadd_oci::store::StoreLock;
 use nomadd_oci::wire::{Credentials, Event, Limits, MAX_MESSAGE_BYTES, Platform, Progress, RegistryAccess, Request};
 use nomadd_oci::{Digest, Reference, Store};
@@ -31,33 +31,34 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs the `pull` subcommand. Reads the request from standard input and exits as soon as that pipe closes.
 pub fn main() -> ExitCode {
     let finished = Arc::new(AtomicBool::new(false));
-    let done = run(&finished);
-    match done {
+    let result = run(&finished);
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            process::fail(failure);
+            process::report_failure(failure);
             ExitCode::FAILURE
         }
     }
 }
 
 fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
-    process::limit().map_err(Failure::host)?;
+    process::set_resource_limits().map_err(Failure::from_host_error)?;
     let mut line = String::new();
-    std::io::stdin().lock().take(MAX_MESSAGE_BYTES as u64).read_line(&mut line).map_err(Failure::host)?;
+    std::io::stdin().lock().take(MAX_MESSAGE_BYTES as u64).read_line(&mut line).map_err(Failure::from_host_error)?;
     let Request::Pull { store, reference, platform, credentials, access, idle_timeout_ms, limits } =
-        serde_json::from_str(&line).map_err(Failure::host)?
+        serde_json::from_str(&line).map_err(Failure::from_host_error)?
     else {
         return Err(Failure::unrecoverable("expected a pull request"));
     };
     drop(line);
     exit_when_stdin_closes(Arc::clone(finished));
-    let store = Store::at(store);
+    let store = Store::from_existing(store);
     let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
     let idle_timeout = Duration::from_millis(idle_timeout_ms.max(1));
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().map_err(Failure::host)?;
-    let (has_manifest, last_activity, reported) = (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
+    let runtime = builder.enable_all().build().map_err(Failure::from_host_error)?;
+    let (has_manifest, last_activity, progress_state) =
+        (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
     let pull = Pull {
         store: &store,
         reference: &reference,
@@ -66,7 +67,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
         limits,
         has_manifest,
         last_activity,
-        reported,
+        progress_state,
     };
     let pulled_image = runtime.block_on(pull.pull_image(&credentials, &access));
     // A blocking thread may still wait for another helper's layer lock, which must not delay a failed pull.
@@ -104,7 +105,7 @@ struct Pull<'a> {
     has_manifest: Cell<bool>,
     /// The time of the last data from the registry.
     last_activity: Cell<Instant>,
-    reported: RefCell<ProgressState>,
+    progress_state: RefCell<ProgressState>,
 }
 
 /// An image in the store, protected from garbage collection while this value lives.
@@ -127,14 +128,14 @@ impl Pull<'_> {
         // The task's credentials are only sent to its registry, never to a mirror.
         let agent_credentials = Credentials { task_auth: None, soft_fail: true, ..credentials.clone() };
         for mirror in &access.mirrors {
-            match self.pull_from(Endpoint::mirror(mirror), &agent_credentials, access).await {
+            match self.pull_from(Endpoint::for_mirror(mirror), &agent_credentials, access).await {
                 Ok(pulled_image) => return Ok(pulled_image),
                 Err(failure) => {
                     mirror_errors.push_str(&format!("; the mirror {mirror} failed too: {}", failure.reason))
                 }
             }
         }
-        let pulled = self.pull_from(Endpoint::registry(self.reference.registry()), credentials, access).await;
+        let pulled = self.pull_from(Endpoint::for_registry(self.reference.registry()), credentials, access).await;
         pulled.map_err(|Failure { reason, recoverability }| Failure { reason: reason + &mirror_errors, recoverability })
     }
 
@@ -146,76 +147,76 @@ impl Pull<'_> {
     ) -> Result<PulledImage, Failure> {
         self.has_manifest.set(false);
         self.last_activity.set(Instant::now());
-        self.reported.take();
+        self.progress_state.take();
         let auth = credentials::find(credentials, &endpoint.name)?;
         let registry = Registry::connect(endpoint, self.reference, auth, access, self.idle_timeout).await?;
-        if let Some(pulled_image) = self.unchanged(&registry).await {
+        if let Some(pulled_image) = self.stored_if_unchanged(&registry).await {
             return Ok(pulled_image);
         }
-        let (bytes, manifest, remote) = self.manifest(&registry).await?;
+        let (bytes, manifest, remote_digest) = self.fetch_manifest(&registry).await?;
         let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
-        manifest.check_layers(self.limits.layers).map_err(reject)?;
+        manifest.check_layers(self.limits.max_layers).map_err(reject)?;
         let Some(config) = &manifest.config else {
             return Err(Failure::unrecoverable("its manifest names no configuration"));
         };
         let config = self.retry(|| self.fetch_config(&registry, config)).await?;
-        read_config(&config, &self.platform).map_err(reject)?;
+        parse_config(&config, &self.platform).map_err(reject)?;
 
         let mut layers: Vec<&Descriptor> = Vec::new();
         for layer in &manifest.layers {
-            if !layers.iter().any(|known| known.digest == layer.digest) {
+            if !layers.iter().any(|seen| seen.digest == layer.digest) {
                 layers.push(layer);
             }
         }
         self.report_progress(|progress| progress.layers = layers.len());
-        let pull_lease = self.store.begin_image(self.reference, &config, &bytes).map_err(Failure::host)?;
+        let pull_lease = self.store.begin_pull(self.reference, &config, &bytes).map_err(Failure::from_host_error)?;
         let missing: Vec<_> =
             layers.iter().filter(|layer| self.store.layer_metadata(&layer.digest).is_none()).collect();
         self.report_progress(|progress| {
             progress.layers_done = layers.len() - missing.len();
             progress.bytes = missing.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
         });
-        let (registry, image) = (&registry, &pull_lease);
+        let (registry, lease) = (&registry, &pull_lease);
         let downloads = missing.into_iter().map(|layer| async move {
-            let done = self.layer(registry, layer).await;
+            let result = self.pull_layer(registry, layer).await;
             // Renew after a failure too, so that the next pull finds the finished layers.
-            image.renew();
-            done
+            lease.renew();
+            result
         });
         futures_util::stream::iter(downloads).buffer_unordered(MAX_CONCURRENT_LAYERS).try_collect::<()>().await?;
         let layers = layers.iter().map(|layer| layer.digest).collect();
         let manifest = pull_lease.manifest();
-        let pin = pull_lease.finish(self.reference, remote).map_err(Failure::host)?;
+        let pin = pull_lease.finish(self.reference, remote_digest).map_err(Failure::from_host_error)?;
         Ok(PulledImage { manifest, layers, _pin: pin })
     }
 
     /// Returns the stored image if its tag still resolves to the same digest. A HEAD request does not count against a
     /// registry's pull rate limit, which matters for tasks that start every minute.
-    async fn unchanged(&self, registry: &Registry) -> Option<PulledImage> {
+    async fn stored_if_unchanged(&self, registry: &Registry) -> Option<PulledImage> {
         let store_lock = self.store.lock_shared().ok()?;
-        let remote = self.store.name(self.reference)?.remote?;
+        let remote_digest = self.store.read_name(self.reference)?.remote_digest?;
         let image = self.store.find(self.reference, &self.platform).ok()??;
         let pin = self.store.pin_image(&image.manifest).ok()?;
         drop(store_lock);
         let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _pin: pin };
-        (registry.digest().await? == remote).then_some(pulled_image)
+        (registry.resolve_digest().await? == remote_digest).then_some(pulled_image)
     }
 
     /// Fetches the manifest for this platform. Returns its bytes, its parsed form, and the digest that the image's name
     /// resolves to.
-    async fn manifest(&self, registry: &Registry) -> Result<(Vec<u8>, Manifest, Digest), Failure> {
-        let (mut wanted, mut first) = (self.reference.digest().copied(), None);
+    async fn fetch_manifest(&self, registry: &Registry) -> Result<(Vec<u8>, Manifest, Digest), Failure> {
+        let (mut digest, mut first_digest) = (self.reference.digest().copied(), None);
         // Indexes may be nested, up to a fixed depth.
         for _ in 0..3 {
-            let bytes = self.retry(|| registry.manifest(wanted.as_ref())).await?;
+            let bytes = self.retry(|| registry.fetch_manifest(digest.as_ref())).await?;
             self.has_manifest.set(true);
-            let remote = *first.get_or_insert_with(|| Digest::of(&bytes));
+            let remote_digest = *first_digest.get_or_insert_with(|| Digest::compute(&bytes));
             let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
-            let manifest = Manifest::read(&bytes).map_err(reject)?;
+            let manifest = Manifest::parse(&bytes).map_err(reject)?;
             if manifest.manifests.is_empty() {
-                return Ok((bytes, manifest, remote));
+                return Ok((bytes, manifest, remote_digest));
             }
-            wanted = Some(manifest.choose(&self.platform).map_err(reject)?.digest);
+            digest = Some(manifest.select_platform(&self.platform).map_err(reject)?.digest);
         }
         Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
@@ -226,18 +227,18 @@ impl Pull<'_> {
         if descriptor.size > MAX_DOCUMENT_BYTES {
             return reject(format!("its configuration of {} bytes is longer than 1 MB", descriptor.size));
         }
-        let (mut stream, _) = registry.blob(&descriptor.digest, 0).await?;
+        let (mut stream, _) = registry.fetch_blob(&descriptor.digest, 0).await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = self.with_idle_timeout(stream.next()).await? {
             match chunk {
                 Ok(chunk) => bytes.extend_from_slice(&chunk),
-                Err(error) => return Err(Failure::host(error).into()),
+                Err(error) => return Err(Failure::from_host_error(error).into()),
             }
             if bytes.len() as u64 > descriptor.size {
                 return reject("its configuration is longer than its manifest declares".to_owned());
             }
         }
-        match Digest::of(&bytes) == descriptor.digest {
+        match Digest::compute(&bytes) == descriptor.digest {
             true => Ok(bytes),
             false => reject(format!("its configuration does not match the digest {}", descriptor.digest)),
         }
@@ -272,12 +273,13 @@ impl Pull<'_> {
     }
 
     /// Downloads one layer, unless it is present once its lock is acquired.
-    async fn layer(&self, registry: &Registry, layer: &Descriptor) -> Result<(), Failure> {
+    async fn pull_layer(&self, registry: &Registry, layer: &Descriptor) -> Result<(), Failure> {
         let Descriptor { digest, size, .. } = layer;
         let (store, layer_digest) = (self.store.clone(), *digest);
-        let locked =
-            tokio::task::spawn_blocking(move || store.lock_layer(&layer_digest)).await.map_err(Failure::host)?;
-        let _lock = locked.map_err(Failure::host)?;
+        let locked = tokio::task::spawn_blocking(move || store.lock_layer(&layer_digest))
+            .await
+            .map_err(Failure::from_host_error)?;
+        let _lock = locked.map_err(Failure::from_host_error)?;
         if self.store.layer_metadata(digest).is_some() {
             self.report_progress(|progress| {
                 progress.layers_done += 1;
@@ -288,11 +290,11 @@ impl Pull<'_> {
         let with_layer_digest =
             |failure: Failure| Failure { reason: format!("its layer {digest}: {}", failure.reason), ..failure };
         let mut writer =
-            LayerWriter::begin(self.store, *digest, Some(*size), self.limits).map_err(with_layer_digest)?;
+            LayerWriter::start(self.store, *digest, Some(*size), self.limits).map_err(with_layer_digest)?;
         // Time spent waiting for another helper's lock does not count as idle.
         self.last_activity.set(Instant::now());
         let mut attempts = 0;
-        while let Err(error) = self.stream(registry, layer, &mut writer, &mut attempts).await {
+        while let Err(error) = self.stream_layer(registry, layer, &mut writer, &mut attempts).await {
             if writer.has_failed() {
                 return Err(with_layer_digest(error.failure));
             }
@@ -304,14 +306,14 @@ impl Pull<'_> {
     }
 
     /// Streams a response into the layer until the layer is complete.
-    async fn stream(
+    async fn stream_layer(
         &self,
         registry: &Registry,
         layer: &Descriptor,
         writer: &mut LayerWriter<'_>,
         attempts: &mut u32,
     ) -> Result<(), RegistryFailure> {
-        let (mut stream, is_resumed) = registry.blob(&layer.digest, writer.received).await?;
+        let (mut stream, is_resumed) = registry.fetch_blob(&layer.digest, writer.received).await?;
         let mut bytes_to_skip = if is_resumed { 0 } else { writer.received };
         while let Some(bytes) = self.with_idle_timeout(stream.next()).await? {
             let connection_lost = |error| {
@@ -329,7 +331,7 @@ impl Pull<'_> {
             let skip = usize::try_from(bytes_to_skip).unwrap_or(usize::MAX).min(bytes.len());
             bytes_to_skip -= skip as u64;
             if skip < bytes.len() {
-                writer.take(&bytes[skip..]).await?;
+                writer.write(&bytes[skip..]).await?;
                 *attempts = 0;
             }
             let received = (bytes.len() - skip) as u64;
@@ -353,14 +355,14 @@ impl Pull<'_> {
         timeout(self.idle_timeout, next).await.map_err(timed_out)
     }
 
-    fn report_progress(&self, change: impl FnOnce(&mut Progress)) {
-        let mut reported = self.reported.borrow_mut();
-        let before = reported.progress;
-        change(&mut reported.progress);
-        let due = reported.reported_at.is_none_or(|time| time.elapsed() >= PROGRESS_INTERVAL);
-        if due || reported.progress.layers_done != before.layers_done || reported.progress.layers != before.layers {
-            reported.reported_at = Some(Instant::now());
-            process::emit(&Event::Progress(reported.progress));
+    fn report_progress(&self, update: impl FnOnce(&mut Progress)) {
+        let mut state = self.progress_state.borrow_mut();
+        let before = state.progress;
+        update(&mut state.progress);
+        let is_due = state.reported_at.is_none_or(|time| time.elapsed() >= PROGRESS_INTERVAL);
+        if is_due || state.progress.layers_done != before.layers_done || state.progress.layers != before.layers {
+            state.reported_at = Some(Instant::now());
+            process::emit(&Event::Progress(state.progress));
         }
     }
 }

@@ -20,16 +20,16 @@ use self::login::Challenge;
 use crate::credentials::RegistryAuth;
 use crate::process::Failure;
 use crate::retry::RegistryFailure;
-use crate::tls::{self, Trust};
+use crate::tls::{self, TlsSettings};
 
 /// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The media types of manifests.
-const MANIFESTS: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
+const MANIFEST_MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
 
 /// The byte stream of a blob.
-pub type Bytes = Pin<Box<dyn Stream<Item = Result<bytes::Bytes, std::io::Error>>>>;
+pub type BlobStream = Pin<Box<dyn Stream<Item = Result<bytes::Bytes, std::io::Error>>>>;
 
 /// The address of a registry or mirror.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Endpoint {
     /// `HOST` or `HOST:PORT`, as credentials, `certs.d` and messages name it.
     pub name: String,
     /// The URL before the repository's name, which ends in `/v2/`.
-    api: String,
+    api_url: String,
     /// A mirror's prefix for repository names, such as a Harbor project.
     prefix: String,
     is_mirror: bool,
@@ -45,18 +45,18 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Returns the endpoint of a registry. Docker Hub uses the same host as Docker does, which firewalls allow.
-    pub fn registry(name: &str) -> Self {
+    pub fn for_registry(name: &str) -> Self {
         let host = if name == "docker.io" { "registry-1.docker.io" } else { name };
-        Self { name: name.to_owned(), api: format!("https://{host}/v2/"), prefix: String::new(), is_mirror: false }
+        Self { name: name.to_owned(), api_url: format!("https://{host}/v2/"), prefix: String::new(), is_mirror: false }
     }
 
     /// Returns the endpoint of a mirror at `SCHEME://HOST[/PREFIX]`.
-    pub fn mirror(url: &str) -> Self {
+    pub fn for_mirror(url: &str) -> Self {
         let (scheme, rest) = url.split_once("://").unwrap_or(("https", url));
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
         let parts = path.split('/').filter(|part| !part.is_empty()).skip_while(|part| *part == "v2");
         let prefix = parts.map(|part| format!("{part}/")).collect();
-        Self { name: name.to_owned(), api: format!("{scheme}://{name}/v2/"), prefix, is_mirror: true }
+        Self { name: name.to_owned(), api_url: format!("{scheme}://{name}/v2/"), prefix, is_mirror: true }
     }
 }
 
@@ -80,22 +80,23 @@ impl Registry {
         idle_timeout: Duration,
     ) -> Result<Self, Failure> {
         let name = endpoint.name.clone();
-        let mut trust = Trust::new(is_insecure(&name, &access.insecure));
+        let mut trust = TlsSettings::new(is_insecure(&name, &access.insecure));
         for directory in &access.certs_dirs {
             trust.add_directory(&directory.join(&name))?;
         }
-        let client = trust.client()?.read_timeout(idle_timeout).connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
-        let client = client.build().map_err(Failure::host)?;
-        let mut response = client.get(&endpoint.api).send().await;
+        let client =
+            trust.client_builder()?.read_timeout(idle_timeout).connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
+        let client = client.build().map_err(Failure::from_host_error)?;
+        let mut response = client.get(&endpoint.api_url).send().await;
         // A server that sent a certificate or an alert supports TLS, so there is no fallback to plain HTTP.
         let has_no_tls =
             |error| tls::tls_error(error).is_none_or(|error| matches!(error, rustls::Error::InvalidMessage(_)));
         if response.as_ref().is_err_and(has_no_tls)
-            && endpoint.api.starts_with("https")
+            && endpoint.api_url.starts_with("https")
             && allows_http(&name, &access.insecure)
         {
-            endpoint.api = endpoint.api.replacen("https", "http", 1);
-            response = client.get(&endpoint.api).send().await;
+            endpoint.api_url = endpoint.api_url.replacen("https", "http", 1);
+            response = client.get(&endpoint.api_url).send().await;
         }
         let response = response.map_err(|error| errors::from_request_error(&error, &name))?;
         let repository = format!("{}{}", endpoint.prefix, reference.repository());
@@ -112,18 +113,18 @@ impl Registry {
     }
 
     /// Returns the digest that the image's name currently resolves to, if the registry reports it.
-    pub async fn digest(&self) -> Option<Digest> {
+    pub async fn resolve_digest(&self) -> Option<Digest> {
         let response = self.request(Method::HEAD, &self.manifest_path(None), 0).await.ok()?;
         Digest::parse(response.headers().get("docker-content-digest")?.to_str().ok()?).ok()
     }
 
     /// Fetches a manifest or index by `digest`, or else by the image's reference.
-    pub async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, RegistryFailure> {
+    pub async fn fetch_manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, RegistryFailure> {
         let response = self.request(Method::GET, &self.manifest_path(digest), 0).await?;
-        let body = tls::read_body(response, MAX_DOCUMENT_BYTES).await.map_err(|error| self.failure(&error))?;
+        let body = tls::read_body(response, MAX_DOCUMENT_BYTES).await.map_err(|error| self.request_failure(&error))?;
         let bytes = body.ok_or_else(|| Failure::unrecoverable("its manifest is longer than the limit of 1 MB"))?;
         match digest {
-            Some(digest) if Digest::of(&bytes) != *digest => Err(Failure::unrecoverable(format!(
+            Some(digest) if Digest::compute(&bytes) != *digest => Err(Failure::unrecoverable(format!(
                 "the manifest that the registry sent does not match the digest {digest}"
             ))
             .into()),
@@ -133,7 +134,7 @@ impl Registry {
 
     /// Fetches a blob from `offset`. The flag is false if the registry ignores the range and starts at zero. Foreign
     /// layer URLs in a manifest are never requested.
-    pub async fn blob(&self, digest: &Digest, offset: u64) -> Result<(Bytes, bool), RegistryFailure> {
+    pub async fn fetch_blob(&self, digest: &Digest, offset: u64) -> Result<(BlobStream, bool), RegistryFailure> {
         let response = self.request(Method::GET, &format!("blobs/{digest}"), offset).await?;
         let is_resumed = response.status() == StatusCode::PARTIAL_CONTENT;
         Ok((Box::pin(response.bytes_stream().map_err(|error| std::io::Error::other(error.without_url()))), is_resumed))
@@ -151,7 +152,7 @@ impl Registry {
         let mut response = self.send(method.clone(), path, offset).await?;
         // A challenge from a redirect target must not receive the registry's credentials.
         let is_from_registry =
-            reqwest::Url::parse(&self.endpoint.api).is_ok_and(|api| api.origin() == response.url().origin());
+            reqwest::Url::parse(&self.endpoint.api_url).is_ok_and(|api| api.origin() == response.url().origin());
         if response.status() == StatusCode::UNAUTHORIZED && is_from_registry && self.log_in(&response).await? {
             response = self.send(method, path, offset).await?;
         }
@@ -162,13 +163,13 @@ impl Registry {
     }
 
     async fn send(&self, method: Method, path: &str, offset: u64) -> Result<Response, Failure> {
-        let mut request = self.client.request(method, format!("{}{}/{path}", self.endpoint.api, self.repository));
+        let mut request = self.client.request(method, format!("{}{}/{path}", self.endpoint.api_url, self.repository));
         // containerd's `ns` parameter tells a mirror of several registries which one is meant.
         if self.endpoint.is_mirror {
             request = request.query(&[("ns", self.reference.registry())]);
         }
         if path.starts_with("manifests/") {
-            request = request.header(ACCEPT, MANIFESTS);
+            request = request.header(ACCEPT, MANIFEST_MEDIA_TYPES);
         }
         if offset > 0 {
             request = request.header(RANGE, format!("bytes={offset}-"));
@@ -177,7 +178,7 @@ impl Registry {
         if let Some(authorization) = self.authorization.borrow().clone() {
             request = request.header(AUTHORIZATION, authorization);
         }
-        request.send().await.map_err(|error| self.failure(&error))
+        request.send().await.map_err(|error| self.request_failure(&error))
     }
 
     /// Authenticates against a response's challenge. Returns whether it obtained an authorization.
@@ -190,7 +191,7 @@ impl Registry {
         Ok(has_authorization)
     }
 
-    fn failure(&self, error: &reqwest::Error) -> Failure {
+    fn request_failure(&self, error: &reqwest::Error) -> Failure {
         errors::from_request_error(error, &self.endpoint.name)
     }
 }
@@ -245,10 +246,10 @@ mod tests {
 
     #[test]
     fn docker_hub_uses_dockers_endpoint_and_a_mirror_path_prefixes_the_repository() {
-        assert_eq!(Endpoint::registry("docker.io").api, "https://registry-1.docker.io/v2/");
-        let mirror = Endpoint::mirror("http://cache.example:81/v2/hub");
+        assert_eq!(Endpoint::for_registry("docker.io").api_url, "https://registry-1.docker.io/v2/");
+        let mirror = Endpoint::for_mirror("http://cache.example:81/v2/hub");
         assert_eq!(
-            (&*mirror.name, &*mirror.api, &*mirror.prefix),
+            (&*mirror.name, &*mirror.api_url, &*mirror.prefix),
             ("cache.example:81", "http://cache.example:81/v2/", "hub/")
         );
     }

@@ -78,18 +78,18 @@ mod tests {
             let busy = RegistryFailure::from(Failure::recoverable("too many requests"));
             busy.backoff(true, attempts, Duration::from_secs(idle), IDLE_TIMEOUT).ok()
         };
-        let pauses: Vec<u128> =
+        let backoffs: Vec<u128> =
             (1..=8).filter_map(|attempts| backoff(attempts, 0)).map(|backoff| backoff.as_millis()).collect();
-        assert_eq!(pauses, [400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]);
+        assert_eq!(backoffs, [400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]);
         assert_eq!([105, 106].map(|idle| backoff(u32::MAX, idle).is_some()), [true, false]);
         assert!(backoff(1, 120).is_some(), "a stalled connection is replaced once");
         assert!(backoff(2, 240).is_none());
-        let damaged = RegistryFailure::from(Failure::unrecoverable("another digest"));
-        assert!(damaged.backoff(true, 1, Duration::ZERO, IDLE_TIMEOUT).is_err());
+        let digest_mismatch = RegistryFailure::from(Failure::unrecoverable("another digest"));
+        assert!(digest_mismatch.backoff(true, 1, Duration::ZERO, IDLE_TIMEOUT).is_err());
     }
 
     #[test]
-    fn the_first_request_gets_few_attempts() {
+    fn attempts_are_limited_before_the_manifest_arrives() {
         let backoff = |attempts| {
             RegistryFailure::from(Failure::recoverable("busy")).backoff(false, attempts, Duration::ZERO, IDLE_TIMEOUT)
         };
@@ -98,21 +98,22 @@ mod tests {
 
     #[test]
     fn a_rejection_is_final_only_before_the_manifest() {
-        let absent =
+        let not_found =
             RegistryFailure { failure: Failure::unrecoverable("no such image"), is_rejection: true, retry_after: None };
-        let login =
+        let unauthorized =
             RegistryFailure { failure: Failure::recoverable("who are you"), is_rejection: true, retry_after: None };
         let backoff = |error: &RegistryFailure, has_manifest| {
             error.clone().backoff(has_manifest, 1, Duration::ZERO, IDLE_TIMEOUT)
         };
-        for error in [&absent, &login] {
+        for error in [&not_found, &unauthorized] {
             assert_eq!(backoff(error, false), Err(error.failure.clone()));
         }
-        let later = backoff(&absent, true).unwrap_err();
+        let error_after_manifest = backoff(&not_found, true).unwrap_err();
         assert!(
-            later.recoverability == Recoverability::Recoverable && later.reason.contains("its tag may have moved"),
-            "{later:?}"
+            error_after_manifest.recoverability == Recoverability::Recoverable
+                && error_after_manifest.reason.contains("its tag may have moved"),
+            "{error_after_manifest:?}"
         );
-        assert!(backoff(&login, true).is_ok());
+        assert!(backoff(&unauthorized, true).is_ok());
     }
 }

@@ -9,16 +9,16 @@ use crate::process::Failure;
 /// checks.
 const CHECK_INTERVAL_BYTES: u64 = 8 << 20;
 /// The size charged for an empty entry. File systems typically have one inode per this many bytes.
-pub const ENTRY: u64 = 16 << 10;
+pub const BYTES_PER_ENTRY: u64 = 16 << 10;
 
 /// A monitor of a disk's free bytes and inodes.
-pub struct Space {
+pub struct SpaceMonitor {
     disk: File,
     min_free_bytes: u64,
     unchecked_bytes: u64,
 }
 
-impl Space {
+impl SpaceMonitor {
     /// Monitors the file system of `disk`, keeping `min_free_bytes` free.
     pub fn new(disk: File, min_free_bytes: u64) -> Self {
         Self { disk, min_free_bytes, unchecked_bytes: 0 }
@@ -27,17 +27,17 @@ impl Space {
     /// Fails if free space is below the reserve.
     pub fn check(&mut self) -> io::Result<()> {
         self.unchecked_bytes = 0;
-        let disk = rustix::fs::fstatvfs(&self.disk)?;
+        let stats = rustix::fs::fstatvfs(&self.disk)?;
         // File systems that allocate inodes dynamically report a total of zero.
-        let keep_inodes = (self.min_free_bytes / ENTRY).min(disk.f_files / 10);
-        match disk.f_bavail.saturating_mul(disk.f_frsize) < self.min_free_bytes || disk.f_favail < keep_inodes {
+        let min_free_inodes = (self.min_free_bytes / BYTES_PER_ENTRY).min(stats.f_files / 10);
+        match stats.f_bavail.saturating_mul(stats.f_frsize) < self.min_free_bytes || stats.f_favail < min_free_inodes {
             true => Err(io::ErrorKind::StorageFull.into()),
             false => Ok(()),
         }
     }
 
     /// Records written bytes and checks the free space periodically.
-    pub fn take(&mut self, bytes: u64) -> io::Result<()> {
+    pub fn record_write(&mut self, bytes: u64) -> io::Result<()> {
         self.unchecked_bytes = self.unchecked_bytes.saturating_add(bytes);
         if self.unchecked_bytes >= CHECK_INTERVAL_BYTES { self.check() } else { Ok(()) }
     }
@@ -52,13 +52,13 @@ impl Space {
                 return Ok(total);
             }
             total += copied;
-            self.take(copied)?;
+            self.record_write(copied)?;
         }
     }
 }
 
 /// Returns the error for a full disk.
-pub fn full() -> Failure {
+pub fn disk_full() -> Failure {
     Failure::recoverable(
         "the disk of the image store is full or out of inodes; free some space, or remove unused images (PUT \
          /v1/client/gc on the node)",

@@ -18,14 +18,14 @@ const MAX_PEM_BYTES: u64 = 4 << 20;
 
 /// A client's additional CA certificates and its client certificate.
 #[derive(Default)]
-pub struct Trust {
+pub struct TlsSettings {
     /// Accepts every certificate.
     pub insecure: bool,
     certificates: Vec<CertificateDer<'static>>,
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
-impl Trust {
+impl TlsSettings {
     /// Trusts the host's CA certificates, or every certificate if `insecure` is set.
     pub fn new(insecure: bool) -> Self {
         Self { insecure, ..Self::default() }
@@ -52,32 +52,32 @@ impl Trust {
     }
 
     /// Returns a client builder with this TLS configuration.
-    pub fn client(self) -> Result<reqwest::ClientBuilder, Failure> {
+    pub fn client_builder(self) -> Result<reqwest::ClientBuilder, Failure> {
         let Self { insecure, certificates, identity } = self;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Verifier { insecure, certificates, trusted: OnceLock::new(), algorithms });
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(Failure::host)?.dangerous().with_custom_certificate_verifier(verifier);
+        let builder = builder.map_err(Failure::from_host_error)?.dangerous().with_custom_certificate_verifier(verifier);
         let config = match identity {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| {
                 Failure::recoverable(format!("the client certificate in certs.d cannot be used: {error}"))
             })?,
             None => builder.with_no_client_auth(),
         };
-        let agent = concat!("nomadd/", env!("CARGO_PKG_VERSION"));
-        Ok(reqwest::Client::builder().tls_backend_preconfigured(config).user_agent(agent).referer(false))
+        let user_agent = concat!("nomadd/", env!("CARGO_PKG_VERSION"));
+        Ok(reqwest::Client::builder().tls_backend_preconfigured(config).user_agent(user_agent).referer(false))
     }
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     read_pem(path, "certificate", |text| {
-        let all: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
-        if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) }
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
+        if certificates.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(certificates) }
     })
 }
 
-fn read_pem<T>(path: &Path, what: &str, parse: impl Fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, Failure> {
+fn read_pem<T>(path: &Path, item_kind: &str, parse: impl Fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, Failure> {
     let name = path.display();
     let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| Failure::recoverable(error.to_string()))?;
     // Text outside the PEM blocks may be in any encoding.
@@ -85,7 +85,7 @@ fn read_pem<T>(path: &Path, what: &str, parse: impl Fn(&[u8]) -> Result<T, pem::
     // The parser's own message can quote the file, which may be a key.
     parse(&text).map_err(|_| {
         Failure::recoverable(format!(
-            "{name} contains no {what} in PEM format; save it as ASCII text with its BEGIN line"
+            "{name} contains no {item_kind} in PEM format; save it as ASCII text with its BEGIN line"
         ))
     })
 }
@@ -114,11 +114,12 @@ impl ServerCertVerifier for Verifier {
         if self.insecure {
             return Ok(ServerCertVerified::assertion());
         }
-        let (all, roots) = self.trusted.get_or_init(|| {
-            let all = [rustls_native_certs::load_native_certs().certs, self.certificates.clone()].concat();
+        let (trusted_certificates, roots) = self.trusted.get_or_init(|| {
+            let trusted_certificates =
+                [rustls_native_certs::load_native_certs().certs, self.certificates.clone()].concat();
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(all.iter().cloned());
-            (all, roots)
+            roots.add_parsable_certificates(trusted_certificates.iter().cloned());
+            (trusted_certificates, roots)
         });
         let parsed = ParsedCertificate::try_from(presented)?;
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all) {
@@ -127,7 +128,7 @@ impl ServerCertVerifier for Verifier {
             Err(Error::InvalidCertificate(CertificateError::Other(other)))
                 if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
             {
-                if !all.iter().any(|trusted| trusted.as_ref() == presented.as_ref()) {
+                if !trusted_certificates.iter().any(|trusted| trusted.as_ref() == presented.as_ref()) {
                     return Err(CertificateError::UnknownIssuer.into());
                 }
             }

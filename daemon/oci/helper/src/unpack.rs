@@ -13,13 +13,13 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _}
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use nomadd_oci::wire::{Limits, Unpack, Unpacked};
+use nomadd_oci::wire::{Limits, UnpackRequest, UnpackResponse};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 
-use crate::archive::{Archive, Entry, Kind, TarError};
+use crate::archive::{Archive, Entry, EntryKind, TarError};
 use crate::process::{self, Failure};
-use crate::space::{self, Space};
-use crate::zstd::Zstandard;
+use crate::space::{self, SpaceMonitor};
+use crate::zstd::ZstdReader;
 
 /// The kernel's limit on a path, in bytes.
 const MAX_PATH_BYTES: usize = 4095;
@@ -28,25 +28,27 @@ const MAX_NAME_BYTES: usize = 255;
 /// The maximum directory depth.
 const MAX_DEPTH: usize = 512;
 /// The attribute that makes a directory hide its counterparts in lower layers.
-const OPAQUE: &str = "trusted.overlay.opaque";
+const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 
 /// Runs the `unpack` subcommand and prints one response line.
 pub fn main(argument: &str) -> ExitCode {
-    let unpacked = serde_json::from_str::<Unpack>(argument)
-        .map_err(Failure::host)
-        .and_then(|request| enter(&request.directory).map_err(Failure::host).map(|()| request.limits))
+    let unpacked = serde_json::from_str::<UnpackRequest>(argument)
+        .map_err(Failure::from_host_error)
+        .and_then(|request| enter_chroot(&request.directory).map_err(Failure::from_host_error).map(|()| request.limits))
         .and_then(|limits| unpack(io::stdin().lock(), &limits));
     let (response, code) = match unpacked {
-        Ok((bytes, entries)) => (Unpacked::Done { bytes, entries }, ExitCode::SUCCESS),
-        Err(Failure { reason, recoverability }) => (Unpacked::Failed { reason, recoverability }, ExitCode::FAILURE),
+        Ok((bytes, entries)) => (UnpackResponse::Done { bytes, entries }, ExitCode::SUCCESS),
+        Err(Failure { reason, recoverability }) => {
+            (UnpackResponse::Failed { reason, recoverability }, ExitCode::FAILURE)
+        }
     };
     process::emit(&response);
     code
 }
 
 /// Chroots this process into a directory.
-fn enter(directory: &Path) -> io::Result<()> {
-    process::limit()?;
+fn enter_chroot(directory: &Path) -> io::Result<()> {
+    process::set_resource_limits()?;
     rustix::process::chroot(directory)?;
     std::env::set_current_dir("/")?;
     rustix::process::umask(Mode::empty());
@@ -56,89 +58,97 @@ fn enter(directory: &Path) -> io::Result<()> {
 /// Unpacks a layer, compressed or not, into `/`.
 fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     let mut input = BufReader::with_capacity(256 << 10, input);
-    let mut unpacker = Unpacker::new(limits).map_err(|error| EntryError::Host(error).into_failure(Path::new("/")))?;
-    let start = input.fill_buf().map_err(Failure::host)?;
-    match start {
-        [0x1f, 0x8b, ..] => unpacker.all(flate2::bufread::MultiGzDecoder::new(&mut input))?,
+    let mut unpacker = Unpacker::new(limits).map_err(|error| EntryError::Io(error).into_failure(Path::new("/")))?;
+    let magic = input.fill_buf().map_err(Failure::from_host_error)?;
+    match magic {
+        [0x1f, 0x8b, ..] => unpacker.unpack_archive(flate2::bufread::MultiGzDecoder::new(&mut input))?,
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            unpacker.all(Zstandard::new(&mut input))?
+            unpacker.unpack_archive(ZstdReader::new(&mut input))?
         }
-        _ => unpacker.all(&mut input)?,
+        _ => unpacker.unpack_archive(&mut input)?,
     }
     unpacker.finish()?;
     // Drain the input so that the writer sees no closed pipe. Trailing data is part of the digest.
-    io::copy(&mut input, &mut io::sink()).map_err(Failure::host)?;
+    io::copy(&mut input, &mut io::sink()).map_err(Failure::from_host_error)?;
     Ok((unpacker.bytes, unpacker.entries))
 }
 
 struct Unpacker<'a> {
     limits: &'a Limits,
-    space: Space,
+    space: SpaceMonitor,
     bytes: u64,
     entries: u64,
     /// Directory timestamps, applied last because adding entries changes them.
-    times: BTreeMap<PathBuf, Timestamps>,
+    directory_times: BTreeMap<PathBuf, Timestamps>,
     buffer: Vec<u8>,
 }
 
 impl<'a> Unpacker<'a> {
     fn new(limits: &'a Limits) -> io::Result<Self> {
-        let mut space = Space::new(File::open("/")?, limits.min_free_bytes);
+        let mut space = SpaceMonitor::new(File::open("/")?, limits.min_free_bytes);
         space.check()?;
-        Ok(Self { limits, space, bytes: 0, entries: 0, times: BTreeMap::new(), buffer: vec![0; 256 << 10] })
+        Ok(Self { limits, space, bytes: 0, entries: 0, directory_times: BTreeMap::new(), buffer: vec![0; 256 << 10] })
     }
 
-    fn all(&mut self, reader: impl Read) -> Result<(), Failure> {
+    fn unpack_archive(&mut self, reader: impl Read) -> Result<(), Failure> {
         let mut archive = Archive::new(reader);
-        while let Some(entry) = archive.next().map_err(damaged)? {
+        while let Some(entry) = archive.next_entry().map_err(archive_failure)? {
             let path = image_path(&entry.path).map_err(Failure::unrecoverable)?;
-            let new = 1 + missing_parents(&path);
-            self.entries += new;
-            if self.entries > self.limits.layer_entries {
-                let reason = format!("it has more than {} files", self.limits.layer_entries);
+            let new_entries = 1 + count_missing_parents(&path);
+            self.entries += new_entries;
+            if self.entries > self.limits.max_layer_entries {
+                let reason = format!("it has more than {} files", self.limits.max_layer_entries);
                 return Err(Failure::unrecoverable(reason));
             }
-            self.space.take(new * space::ENTRY).map_err(|error| EntryError::Host(error).into_failure(&path))?;
-            self.entry(&entry, &path, &mut archive).map_err(|problem| problem.into_failure(&path))?;
+            self.space
+                .record_write(new_entries * space::BYTES_PER_ENTRY)
+                .map_err(|error| EntryError::Io(error).into_failure(&path))?;
+            self.unpack_entry(&entry, &path, &mut archive).map_err(|entry_error| entry_error.into_failure(&path))?;
         }
         Ok(())
     }
 
     fn finish(&mut self) -> Result<(), Failure> {
-        for (path, times) in &self.times {
+        for (path, times) in &self.directory_times {
             // A later entry may have replaced the directory.
             if is_directory(path) {
                 rustix::fs::utimensat(CWD, path, times, AtFlags::SYMLINK_NOFOLLOW)
-                    .map_err(|error| EntryError::Host(error.into()).into_failure(path))?;
+                    .map_err(|error| EntryError::Io(error.into()).into_failure(path))?;
             }
         }
         Ok(())
     }
 
-    fn entry<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), EntryError> {
+    fn unpack_entry<R: Read>(
+        &mut self,
+        entry: &Entry,
+        path: &Path,
+        archive: &mut Archive<R>,
+    ) -> Result<(), EntryError> {
         let Some(name) = path.file_name() else {
-            return if entry.kind == Kind::Directory {
+            return if entry.kind == EntryKind::Directory {
                 self.apply_metadata(entry, path)
             } else {
                 Err(EntryError::Invalid("it is the root"))
             };
         };
-        make_parents(path)?;
+        create_parents(path)?;
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
-            return whiteout(path, hidden);
+            return apply_whiteout(path, hidden);
         }
-        if matches!(entry.kind, Kind::Character | Kind::Block) && (entry.major, entry.minor) == (0, 0) {
-            return whiteout(path, name.as_bytes());
+        if matches!(entry.kind, EntryKind::CharDevice | EntryKind::BlockDevice) && (entry.major, entry.minor) == (0, 0)
+        {
+            return apply_whiteout(path, name.as_bytes());
         }
         match fs::symlink_metadata(path) {
-            Ok(existing) if existing.is_dir() && entry.kind == Kind::Directory => {
+            Ok(existing) if existing.is_dir() && entry.kind == EntryKind::Directory => {
                 return self.apply_metadata(entry, path);
             }
             Ok(existing) if existing.is_dir() => nomadd_oci::store::remove_tree(path)?,
             Ok(existing) => {
                 fs::remove_file(path)?;
                 // A directory that replaces a whiteout must still hide the lower layers' contents.
-                if existing.file_type().is_char_device() && existing.rdev() == 0 && entry.kind == Kind::Directory {
+                if existing.file_type().is_char_device() && existing.rdev() == 0 && entry.kind == EntryKind::Directory {
                     fs::create_dir(path)?;
                     mark_opaque(path)?;
                     return self.apply_metadata(entry, path);
@@ -148,12 +158,12 @@ impl<'a> Unpacker<'a> {
             Err(error) => return Err(error.into()),
         }
         let mode = Mode::from_bits_truncate(entry.mode);
-        let node = |kind, device| Ok::<_, EntryError>(rustix::fs::mknodat(CWD, path, kind, mode, device)?);
+        let mknod = |kind, device| Ok::<_, EntryError>(rustix::fs::mknodat(CWD, path, kind, mode, device)?);
         let device = || rustix::fs::makedev(entry.major, entry.minor);
         match entry.kind {
-            Kind::File => return self.file(entry, path, archive),
-            Kind::HardLink => {
-                let target = image_path(&entry.link).map_err(EntryError::Rejected)?;
+            EntryKind::File => return self.unpack_file(entry, path, archive),
+            EntryKind::HardLink => {
+                let target = image_path(&entry.link_target).map_err(EntryError::Rejected)?;
                 if !fs::symlink_metadata(&target).is_ok_and(|existing| !existing.is_dir()) {
                     let target = display_path(&target);
                     return Err(EntryError::Rejected(format!(
@@ -163,24 +173,27 @@ impl<'a> Unpacker<'a> {
                 // The link target already has its metadata.
                 return Ok(rustix::fs::linkat(CWD, &target, CWD, path, AtFlags::empty())?);
             }
-            Kind::Symlink => {
-                if entry.link.is_empty() || entry.link.len() > MAX_PATH_BYTES || entry.link.contains(&0) {
+            EntryKind::Symlink => {
+                if entry.link_target.is_empty()
+                    || entry.link_target.len() > MAX_PATH_BYTES
+                    || entry.link_target.contains(&0)
+                {
                     return Err(EntryError::Invalid("it is a symbolic link with an invalid target"));
                 }
-                std::os::unix::fs::symlink(OsStr::from_bytes(&entry.link), path)?;
+                std::os::unix::fs::symlink(OsStr::from_bytes(&entry.link_target), path)?;
             }
-            Kind::Directory => fs::create_dir(path)?,
-            Kind::Fifo => node(FileType::Fifo, 0)?,
-            Kind::Character => node(FileType::CharacterDevice, device())?,
-            Kind::Block => node(FileType::BlockDevice, device())?,
+            EntryKind::Directory => fs::create_dir(path)?,
+            EntryKind::Fifo => mknod(FileType::Fifo, 0)?,
+            EntryKind::CharDevice => mknod(FileType::CharacterDevice, device())?,
+            EntryKind::BlockDevice => mknod(FileType::BlockDevice, device())?,
         }
         self.apply_metadata(entry, path)
     }
 
-    fn file<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), EntryError> {
+    fn unpack_file<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), EntryError> {
         self.bytes = self.bytes.saturating_add(entry.size);
-        if self.bytes > self.limits.layer_bytes {
-            let max = self.limits.layer_bytes >> 20;
+        if self.bytes > self.limits.max_layer_bytes {
+            let max = self.limits.max_layer_bytes >> 20;
             return Err(EntryError::Rejected(format!("with it the layer is larger than {max} MB unpacked")));
         }
         let mut options = File::options();
@@ -193,12 +206,12 @@ impl<'a> Unpacker<'a> {
                 break;
             }
             file.write_all(&self.buffer[..read])?;
-            self.space.take(read as u64)?;
+            self.space.record_write(read as u64)?;
         }
         rustix::fs::fchown(&file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
         rustix::fs::fchmod(&file, Mode::from_bits_truncate(entry.mode))?;
-        for (name, value) in attributes(entry)? {
-            rustix::fs::fsetxattr(&file, &*name, value, XattrFlags::empty()).or_else(unsupported)?;
+        for (name, value) in allowed_xattrs(entry)? {
+            rustix::fs::fsetxattr(&file, &*name, value, XattrFlags::empty()).or_else(ignore_unsupported)?;
         }
         Ok(rustix::fs::futimens(&file, &times(entry))?)
     }
@@ -207,15 +220,15 @@ impl<'a> Unpacker<'a> {
     fn apply_metadata(&mut self, entry: &Entry, path: &Path) -> Result<(), EntryError> {
         let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
         rustix::fs::chownat(CWD, path, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-        if entry.kind != Kind::Symlink {
+        if entry.kind != EntryKind::Symlink {
             rustix::fs::chmodat(CWD, path, Mode::from_bits_truncate(entry.mode), AtFlags::empty())?;
         }
-        for (name, value) in attributes(entry)? {
-            rustix::fs::lsetxattr(path, &*name, value, XattrFlags::empty()).or_else(unsupported)?;
+        for (name, value) in allowed_xattrs(entry)? {
+            rustix::fs::lsetxattr(path, &*name, value, XattrFlags::empty()).or_else(ignore_unsupported)?;
         }
         let times = times(entry);
-        if entry.kind == Kind::Directory {
-            self.times.insert(path.to_owned(), times);
+        if entry.kind == EntryKind::Directory {
+            self.directory_times.insert(path.to_owned(), times);
             return Ok(());
         }
         Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
@@ -231,18 +244,18 @@ enum EntryError {
     /// The archive is malformed.
     Archive(TarError),
     /// An I/O error on this host.
-    Host(io::Error),
+    Io(io::Error),
 }
 
 impl From<io::Error> for EntryError {
     fn from(error: io::Error) -> Self {
-        Self::Host(error)
+        Self::Io(error)
     }
 }
 
 impl From<rustix::io::Errno> for EntryError {
     fn from(error: rustix::io::Errno) -> Self {
-        Self::Host(error.into())
+        Self::Io(error.into())
     }
 }
 
@@ -252,12 +265,12 @@ impl EntryError {
         match self {
             Self::Invalid(reason) => Failure::unrecoverable(format!("its entry {path} is rejected: {reason}")),
             Self::Rejected(reason) => Failure::unrecoverable(format!("its entry {path} is rejected: {reason}")),
-            Self::Archive(error) => damaged(error),
-            Self::Host(error) if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => {
+            Self::Archive(error) => archive_failure(error),
+            Self::Io(error) if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => {
                 Failure::unrecoverable(format!("its entry {path} is rejected: {error}"))
             }
-            Self::Host(error) => match error.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::full(),
+            Self::Io(error) => match error.kind() {
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::disk_full(),
                 io::ErrorKind::NotADirectory | io::ErrorKind::InvalidFilename => {
                     Failure::unrecoverable(format!("its entry {path} is rejected: {error}"))
                 }
@@ -267,7 +280,7 @@ impl EntryError {
     }
 }
 
-fn damaged(error: TarError) -> Failure {
+fn archive_failure(error: TarError) -> Failure {
     match error {
         TarError::Read(error) => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),
         error => Failure::unrecoverable(error.to_string()),
@@ -312,12 +325,12 @@ fn is_directory(path: &Path) -> bool {
 }
 
 /// Counts the parent directories that the archive omitted. A single entry may imply hundreds.
-fn missing_parents(path: &Path) -> u64 {
+fn count_missing_parents(path: &Path) -> u64 {
     path.ancestors().skip(1).take_while(|parent_directory| !parent_directory.exists()).count() as u64
 }
 
 /// Creates the parent directories that the archive omitted.
-fn make_parents(path: &Path) -> Result<(), EntryError> {
+fn create_parents(path: &Path) -> Result<(), EntryError> {
     let Some(parent) = path.parent() else { return Ok(()) };
     match fs::metadata(parent) {
         Ok(existing) if existing.is_dir() => Ok(()),
@@ -333,7 +346,7 @@ fn make_parents(path: &Path) -> Result<(), EntryError> {
 
 /// Applies a whiteout. `.wh.NAME` hides `NAME` in lower layers, and `.wh..wh..opq` hides the directory's whole lower
 /// contents.
-fn whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
+fn apply_whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
     let Some(parent_directory) = path.parent() else { return Err(EntryError::Invalid("it is the root")) };
     match hidden {
         b".wh..opq" => mark_opaque(parent_directory),
@@ -352,33 +365,33 @@ fn whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
     }
 }
 
-fn mark_opaque(parent_directory: &Path) -> Result<(), EntryError> {
-    Ok(rustix::fs::lsetxattr(parent_directory, OPAQUE, b"y", XattrFlags::empty())?)
+fn mark_opaque(directory: &Path) -> Result<(), EntryError> {
+    Ok(rustix::fs::lsetxattr(directory, OPAQUE_XATTR, b"y", XattrFlags::empty())?)
 }
 
 /// Returns the extended attributes that a layer may set: `user.*` and file capabilities. Overlayfs attributes would let
 /// it reach into other layers, and all others are specific to the build host.
-fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, EntryError> {
-    let mut wanted = Vec::new();
-    for (name, value) in &entry.attributes {
+fn allowed_xattrs(entry: &Entry) -> Result<Vec<(CString, &[u8])>, EntryError> {
+    let mut allowed = Vec::new();
+    for (name, value) in &entry.xattrs {
         // Rootless Podman and Buildah leave these attributes from their build overlay. They are skipped.
-        let is_residue = matches!(&name[..], b"trusted.overlay.origin" | b"trusted.overlay.impure");
-        if is_residue || name.starts_with(b"user.overlay.") {
+        let is_build_leftover = matches!(&name[..], b"trusted.overlay.origin" | b"trusted.overlay.impure");
+        if is_build_leftover || name.starts_with(b"user.overlay.") {
             continue;
         }
         if name.starts_with(b"trusted.overlay.") {
             return Err(EntryError::Invalid("it has extended attributes that are reserved for overlayfs"));
         }
-        let is_wanted = name.starts_with(b"user.") || name == b"security.capability";
-        if let (true, Ok(name)) = (is_wanted, CString::new(name.clone())) {
-            wanted.push((name, value.as_slice()));
+        let is_allowed = name.starts_with(b"user.") || name == b"security.capability";
+        if let (true, Ok(name)) = (is_allowed, CString::new(name.clone())) {
+            allowed.push((name, value.as_slice()));
         }
     }
-    Ok(wanted)
+    Ok(allowed)
 }
 
 /// Ignores unsupported attributes: links and devices cannot have `user.*` attributes, and some file systems have none.
-fn unsupported(error: rustix::io::Errno) -> rustix::io::Result<()> {
+fn ignore_unsupported(error: rustix::io::Errno) -> rustix::io::Result<()> {
     match error {
         rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM => Ok(()),
         error => Err(error),
@@ -386,7 +399,7 @@ fn unsupported(error: rustix::io::Errno) -> rustix::io::Result<()> {
 }
 
 fn times(entry: &Entry) -> Timestamps {
-    let time = Timespec { tv_sec: entry.seconds, tv_nsec: entry.nanoseconds.into() };
+    let time = Timespec { tv_sec: entry.mtime_secs, tv_nsec: entry.mtime_nanos.into() };
     Timestamps { last_access: time, last_modification: time }
 }
 
@@ -409,8 +422,8 @@ mod tests {
             (&long, "longer than 255"),
             (&deep, "512 directories"),
         ] {
-            let refused = image_path(name.as_bytes()).unwrap_err();
-            assert!(refused.contains(reason) && !refused.contains('\n'), "{refused}");
+            let error = image_path(name.as_bytes()).unwrap_err();
+            assert!(error.contains(reason) && !error.contains('\n'), "{error}");
         }
         assert!(image_path(&[b'a'; 5000]).unwrap_err().contains("longer than 4095"));
     }

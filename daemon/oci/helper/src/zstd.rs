@@ -6,12 +6,12 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// A reader that decompresses a zstd stream.
-pub struct Zstandard<R> {
+pub struct ZstdReader<R> {
     input: R,
     decoder: Box<FrameDecoder>,
 }
 
-impl<R: BufRead> Zstandard<R> {
+impl<R: BufRead> ZstdReader<R> {
     /// Wraps a compressed stream.
     pub fn new(input: R) -> Self {
         Self { input, decoder: Box::new(FrameDecoder::new()) }
@@ -36,7 +36,7 @@ impl<R: BufRead> Zstandard<R> {
     }
 }
 
-impl<R: BufRead> Read for Zstandard<R> {
+impl<R: BufRead> Read for ZstdReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = self.decoder.read(buffer)?;
@@ -46,8 +46,8 @@ impl<R: BufRead> Read for Zstandard<R> {
             if self.decoder.is_finished() && !self.next_frame()? {
                 return Ok(0);
             }
-            let wanted = BlockDecodingStrategy::UptoBytes(buffer.len().max(128 << 10));
-            self.decoder.decode_blocks(&mut self.input, wanted).map_err(io::Error::other)?;
+            let strategy = BlockDecodingStrategy::UptoBytes(buffer.len().max(128 << 10));
+            self.decoder.decode_blocks(&mut self.input, strategy).map_err(io::Error::other)?;
         }
     }
 }

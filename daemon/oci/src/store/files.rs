@@ -9,11 +9,11 @@ use nomadd_fs::{Durability, write_atomic_via};
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, fchmod, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-use super::{StoreError, system};
+use super::{StoreError, io_error};
 
 /// Writes a file atomically and durably. After a crash, the next start empties `temp_directory`.
-pub fn write(temp_directory: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    write_atomic_via(temp_directory, path, bytes, 0o600, Durability::Synced).map_err(system("write", path))
+pub fn write_atomic(temp_directory: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+    write_atomic_via(temp_directory, path, bytes, 0o600, Durability::Synced).map_err(io_error("write", path))
 }
 
 /// Reads a file of at most `max` bytes.
@@ -23,7 +23,7 @@ pub fn read(path: &Path, max: u64) -> io::Result<Vec<u8>> {
 
 /// Like [`read`], but returns `None` for a missing or oversized file. Other errors, such as too many open files, say
 /// nothing about the file and are returned.
-pub fn find(path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
+pub fn read_optional(path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
     match read(path, max) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::FileTooLarge) => Ok(None),
@@ -34,7 +34,7 @@ pub fn find(path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
 /// The depth up to which directories are emptied in place.
 const MAX_DEPTH: u32 = 64;
 /// Flags that open a directory without following a symlink.
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Removes a directory tree of any depth. Deep subtrees are first moved to the top, which bounds stack use and open
 /// descriptors. Symlinks are never followed. A mount in the tree is left in place and causes an error; a missing tree
@@ -46,11 +46,11 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     }
-    let dir = openat(CWD, top, DIRECTORY, Mode::empty())?;
+    let dir = openat(CWD, top, DIRECTORY_FLAGS, Mode::empty())?;
     let mut moved = 0;
     loop {
         let before = moved;
-        empty(&dir, &dir, MAX_DEPTH, &mut moved)?;
+        clear_dir(&dir, &dir, MAX_DEPTH, &mut moved)?;
         if moved == before {
             return fs::remove_dir(top);
         }
@@ -59,7 +59,7 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
 
 /// Empties a directory, moving subtrees deeper than `levels` to `top` for the next round. Moving is the exception
 /// because it fails across subvolumes, from an overlay's lower layer, and possibly on a full disk.
-fn empty(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Result<()> {
+fn clear_dir(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -78,7 +78,7 @@ fn empty(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Resu
         match removed {
             // File systems differ in which of these errors they return.
             Err(Errno::NOTEMPTY | Errno::EXIST) if levels > 0 => {
-                empty(&openat(dir, name, DIRECTORY, Mode::empty())?, top, levels - 1, moved)?;
+                clear_dir(&openat(dir, name, DIRECTORY_FLAGS, Mode::empty())?, top, levels - 1, moved)?;
                 unlinkat(dir, name, AtFlags::REMOVEDIR)?;
             }
             Err(Errno::NOTEMPTY | Errno::EXIST) => {
@@ -104,9 +104,9 @@ mod tests {
     #[test]
     fn a_tree_deeper_than_path_max_is_removed_without_following_links() {
         let directory = tempfile::tempdir().unwrap();
-        let (top, kept) = (directory.path().join("top"), directory.path().join("kept"));
+        let (top, outside_file) = (directory.path().join("top"), directory.path().join("kept"));
         fs::create_dir(&top).unwrap();
-        fs::write(&kept, "x").unwrap();
+        fs::write(&outside_file, "x").unwrap();
         std::os::unix::fs::symlink(directory.path(), top.join("link")).unwrap();
         let mut parent_fd = rustix::fs::open(&top, OFlags::RDONLY, Mode::empty()).unwrap();
         let name = "d".repeat(100);
@@ -118,7 +118,7 @@ mod tests {
         fs::create_dir_all(top.join("moved.0/full")).unwrap();
         fs::write(top.join("moved.1"), "x").unwrap();
         remove_tree(&top).unwrap();
-        assert!(!top.exists() && kept.exists());
+        assert!(!top.exists() && outside_file.exists());
         remove_tree(&top).unwrap();
     }
 
@@ -170,11 +170,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a");
         fs::create_dir(directory.path().join("tmp")).unwrap();
-        write(&directory.path().join("tmp"), &path, b"one").unwrap();
-        write(&directory.path().join("tmp"), &path, b"two").unwrap();
+        write_atomic(&directory.path().join("tmp"), &path, b"one").unwrap();
+        write_atomic(&directory.path().join("tmp"), &path, b"two").unwrap();
         assert_eq!(read(&path, 3).unwrap(), b"two");
         assert!(read(&path, 2).is_err());
-        assert!(write(&directory.path().join("tmp"), &directory.path().join("no/such"), b"x").is_err());
+        assert!(write_atomic(&directory.path().join("tmp"), &directory.path().join("no/such"), b"x").is_err());
         assert_eq!(fs::read_dir(directory.path().join("tmp")).unwrap().count(), 0);
     }
 }

@@ -21,13 +21,13 @@ pub struct PullLease {
 impl Store {
     /// Starts a pull. `reference` is any name in the image's repository; `config` and `manifest` are the bytes that the
     /// registry sent.
-    pub fn begin_image(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<PullLease, StoreError> {
+    pub fn begin_pull(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<PullLease, StoreError> {
         let _store_lock = self.lock_shared()?;
         self.put_blob(config)?;
         let manifest = self.put_blob(manifest)?;
         let pin = self.pin_image(&manifest)?;
         let name = reference.pinned(manifest);
-        if self.name(&name).is_none() {
+        if self.read_name(&name).is_none() {
             self.put_name(&name, manifest, None)?;
         }
         Ok(PullLease { store: self.clone(), manifest, name, pin })
@@ -47,12 +47,12 @@ impl PullLease {
 
     /// Gives the complete image its requested name. `remote_digest` is the digest that the registry resolves that name
     /// to. The returned lock protects the image.
-    pub fn finish(self, reference: &Reference, remote: Digest) -> Result<StoreLock, StoreError> {
+    pub fn finish(self, reference: &Reference, remote_digest: Digest) -> Result<StoreLock, StoreError> {
         let _store_lock = self.store.lock_shared()?;
-        self.store.put_name(reference, self.manifest, Some(remote))?;
+        self.store.put_name(reference, self.manifest, Some(remote_digest))?;
         // The temporary name would keep the image after its tag moves. A name with a remote digest was requested
         // explicitly and stays.
-        if self.store.name(&self.name).is_some_and(|name| name.remote.is_none()) {
+        if self.store.read_name(&self.name).is_some_and(|name| name.remote_digest.is_none()) {
             // Another pull may have removed it. Garbage collection removes any leftover.
             drop(fs::remove_file(self.store.name_path(&self.name)));
         }
@@ -66,68 +66,68 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     use super::*;
-    use crate::store::Policy;
+    use crate::store::GcPolicy;
     use crate::wire::Platform;
 
     /// Starts a pull of an image with these layers.
-    fn begin(store: &Store, reference: &Reference, layers: &[Digest]) -> PullLease {
+    fn start_pull(store: &Store, reference: &Reference, layers: &[Digest]) -> PullLease {
         let descriptor = |digest: &Digest| serde_json::json!({"mediaType": "x.tar", "digest": digest, "size": 1});
         let layers: Vec<_> = layers.iter().map(descriptor).collect();
-        let config = descriptor(&Digest::of(b"{}"));
+        let config = descriptor(&Digest::compute(b"{}"));
         let manifest = serde_json::json!({"schemaVersion": 2, "config": config, "layers": layers});
-        store.begin_image(reference, b"{}", manifest.to_string().as_bytes()).unwrap()
+        store.begin_pull(reference, b"{}", manifest.to_string().as_bytes()).unwrap()
     }
 
     /// Runs garbage collection with a delay of `seconds` and returns the number of removed names.
-    fn collect(store: &Store, seconds: u64) -> usize {
-        let policy = Policy { delay: Some(Duration::from_secs(seconds)), max_bytes: None };
-        store.collect(&policy, SystemTime::now()).unwrap().expect("the store is not locked").images
+    fn run_gc(store: &Store, seconds: u64) -> usize {
+        let policy = GcPolicy { delay: Some(Duration::from_secs(seconds)), max_bytes: None };
+        store.collect_garbage(&policy, SystemTime::now()).unwrap().expect("the store is not locked").removed_images
     }
 
     #[test]
     fn an_image_being_pulled_survives_garbage_collection() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
-        let [first, second] = ["first", "second"].map(|text| Digest::of(text.as_bytes()));
+        let [first, second] = ["first", "second"].map(|text| Digest::compute(text.as_bytes()));
         let reference = Reference::parse("a").unwrap();
-        let lease = begin(&store, &reference, &[first, second]);
+        let lease = start_pull(&store, &reference, &[first, second]);
         store.begin_layer(&first).unwrap();
         store.finish_layer(&first, 1, 1).unwrap();
         let lock = store.lock_layer(&second).unwrap();
         store.begin_layer(&second).unwrap();
-        assert_eq!(collect(&store, 0), 0);
+        assert_eq!(run_gc(&store, 0), 0);
         let is_stored = |name: &Reference| store.find(name, &Platform::host()).unwrap().is_some();
         let pinned = reference.pinned(lease.manifest());
         assert!(!is_stored(&pinned) && !is_stored(&reference), "the image is incomplete");
         store.finish_layer(&second, 1, 1).unwrap();
         drop(lock);
         assert!(is_stored(&pinned));
-        let pin = lease.finish(&reference, Digest::of(b"index")).unwrap();
+        let pin = lease.finish(&reference, Digest::compute(b"index")).unwrap();
         assert!(is_stored(&reference) && !is_stored(&pinned));
-        assert_eq!(collect(&store, 0), 0, "the image is pinned until it is synced");
+        assert_eq!(run_gc(&store, 0), 0, "the image is pinned until it is synced");
         drop(pin);
-        assert_eq!(collect(&store, 0), 1);
+        assert_eq!(run_gc(&store, 0), 1);
         for subdirectory in ["layers", "blobs", "locks"] {
             assert_eq!(fs::read_dir(store.root().join(subdirectory)).unwrap().count(), 0, "{subdirectory}");
         }
     }
 
     #[test]
-    fn layers_of_a_pull_that_was_killed_stay_as_long_as_an_image_that_nothing_uses() {
+    fn layers_of_a_killed_pull_are_retained_for_the_gc_delay() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
-        let [first, second] = ["first", "second"].map(|text| Digest::of(text.as_bytes()));
-        let lease = begin(&store, &Reference::parse("a").unwrap(), &[first, second]);
+        let [first, second] = ["first", "second"].map(|text| Digest::compute(text.as_bytes()));
+        let lease = start_pull(&store, &Reference::parse("a").unwrap(), &[first, second]);
         store.begin_layer(&first).unwrap();
         store.finish_layer(&first, 1, 1).unwrap();
         let name = File::options().write(true).open(store.name_path(&lease.name)).unwrap();
         name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
         // A collection during the pull updates the last use, because a killed helper cannot.
-        assert_eq!(collect(&store, 200), 0);
+        assert_eq!(run_gc(&store, 200), 0);
         drop(lease);
-        assert_eq!(collect(&store, 200), 0);
+        assert_eq!(run_gc(&store, 200), 0);
         assert!(store.layer_metadata(&first).is_some());
-        assert_eq!(collect(&store, 0), 1);
+        assert_eq!(run_gc(&store, 0), 1);
         assert!(store.layer_metadata(&first).is_none());
     }
 }

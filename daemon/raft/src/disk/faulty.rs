@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
-use super::{Disk, DiskFile, Open};
+use super::{Disk, DiskFile, OpenMode};
 
 /// The fault switches of a `FaultyDisk`, shared with the test.
 #[derive(Debug)]
@@ -17,11 +17,11 @@ pub struct Faults {
     /// Writes fail with "no space left".
     pub fail_write: AtomicBool,
     /// The free bytes to report. `u64::MAX` passes the query through.
-    pub free: AtomicU64,
+    pub free_bytes: AtomicU64,
     /// Syncs that succeeded.
     pub syncs: AtomicU64,
     /// A write lock on it blocks every sync.
-    pub gate: RwLock<()>,
+    pub sync_gate: RwLock<()>,
 }
 
 impl Default for Faults {
@@ -30,23 +30,23 @@ impl Default for Faults {
             fail_sync: AtomicBool::new(false),
             fail_directory_sync: AtomicBool::new(false),
             fail_write: AtomicBool::new(false),
-            free: AtomicU64::new(u64::MAX),
+            free_bytes: AtomicU64::new(u64::MAX),
             syncs: AtomicU64::new(0),
-            gate: RwLock::new(()),
+            sync_gate: RwLock::new(()),
         }
     }
 }
 
 impl Faults {
-    fn sync(&self) -> io::Result<()> {
-        let _open = self.gate.read();
+    fn check_sync(&self) -> io::Result<()> {
+        let _guard = self.sync_gate.read();
         if self.fail_sync.load(Ordering::SeqCst) {
             return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()));
         }
         self.syncs.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
-    fn write(&self) -> io::Result<()> {
+    fn check_write(&self) -> io::Result<()> {
         if self.fail_write.load(Ordering::SeqCst) {
             return Err(io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error()));
         }
@@ -75,9 +75,9 @@ impl Disk for FaultyDisk {
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         self.inner.list(directory)
     }
-    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>> {
-        if mode == Open::Create {
-            self.faults.write()?;
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        if mode == OpenMode::Create {
+            self.faults.check_write()?;
         }
         Ok(Arc::new(FaultyFile { inner: self.inner.open(path, mode)?, faults: Arc::clone(&self.faults) }))
     }
@@ -91,12 +91,12 @@ impl Disk for FaultyDisk {
         if self.faults.fail_directory_sync.load(Ordering::SeqCst) {
             return Err(io::Error::other("the directory cannot be synced"));
         }
-        self.faults.sync()?;
+        self.faults.check_sync()?;
         self.inner.sync_directory(directory)
     }
-    fn free(&self, path: &Path) -> io::Result<u64> {
-        match self.faults.free.load(Ordering::SeqCst) {
-            u64::MAX => self.inner.free(path),
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        match self.faults.free_bytes.load(Ordering::SeqCst) {
+            u64::MAX => self.inner.free_bytes(path),
             bytes => Ok(bytes),
         }
     }
@@ -112,19 +112,19 @@ impl DiskFile for FaultyFile {
     fn length(&self) -> io::Result<u64> {
         self.inner.length()
     }
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.inner.read_at(into, offset)
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.inner.read_at(buf, offset)
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.faults.write()?;
+        self.faults.check_write()?;
         self.inner.write_at(data, offset)
     }
     fn reserve(&self, length: u64) -> io::Result<()> {
-        self.faults.write()?;
+        self.faults.check_write()?;
         self.inner.reserve(length)
     }
     fn sync(&self) -> io::Result<()> {
-        self.faults.sync()?;
+        self.faults.check_sync()?;
         self.inner.sync()
     }
 }

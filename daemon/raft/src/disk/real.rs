@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use rustix::fs::FallocateFlags;
 
-use super::{Disk, DiskFile, Durability, Open};
+use super::{Disk, DiskFile, Durability, OpenMode};
 
 /// The file system type of ext2, ext3 and ext4. Only on these can root use the reserved blocks.
-const EXT: u64 = 0xef53;
+const EXT4_SUPER_MAGIC: u64 = 0xef53;
 /// ext4 withholds up to this many blocks even from root.
 const EXT4_RESERVED_BLOCKS: u64 = 4096;
 
@@ -37,11 +37,11 @@ impl Disk for RealDisk {
         names.sort();
         Ok(names)
     }
-    fn open(&self, path: &Path, mode: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = match mode {
-            Open::Read => File::open(path)?,
-            Open::Write => OpenOptions::new().read(true).write(true).open(path)?,
-            Open::Create => {
+            OpenMode::Read => File::open(path)?,
+            OpenMode::Write => OpenOptions::new().read(true).write(true).open(path)?,
+            OpenMode::Create => {
                 OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)?
             }
         };
@@ -59,9 +59,9 @@ impl Disk for RealDisk {
             Durability::NoSync => Ok(()),
         }
     }
-    fn free(&self, path: &Path) -> io::Result<u64> {
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
-        let is_ext = u64::try_from(rustix::fs::statfs(path)?.f_type).is_ok_and(|kind| kind == EXT);
+        let is_ext = u64::try_from(rustix::fs::statfs(path)?.f_type).is_ok_and(|kind| kind == EXT4_SUPER_MAGIC);
         let blocks = usable_blocks(stat.f_bavail, stat.f_bfree, is_ext && is_root());
         Ok(blocks.saturating_mul(stat.f_frsize))
     }
@@ -74,7 +74,7 @@ fn usable_blocks(available: u64, unused: u64, has_reserve: bool) -> u64 {
 
 /// Whether this process is root on the host. Root in a user namespace cannot use the reserved blocks.
 fn is_root() -> bool {
-    let is_identity_map = |users: String| users.split_whitespace().eq(["0", "0", "4294967295"]);
+    let is_identity_map = |uid_map: String| uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
     rustix::process::geteuid().is_root() && fs::read_to_string("/proc/self/uid_map").is_ok_and(is_identity_map)
 }
 
@@ -91,12 +91,12 @@ impl RealFile {
     /// Writes zeros. With blocks that are only preallocated, every sync waits for a kernel thread to mark them as
     /// written, which takes tens of milliseconds on a busy machine. Measured per sync: 264 µs on average and 142 ms at
     /// most, against 70 to 155 µs and 2 ms with prewritten blocks.
-    fn fill(&self, from: u64, to: u64) -> io::Result<()> {
-        let mut at = from;
-        while at < to {
-            let piece = usize::try_from(to - at).unwrap_or(usize::MAX).min(ZEROS.len());
-            self.file.write_all_at(&ZEROS[..piece], at)?;
-            at += piece as u64;
+    fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
+        let mut offset = from;
+        while offset < to {
+            let len = usize::try_from(to - offset).unwrap_or(usize::MAX).min(ZEROS.len());
+            self.file.write_all_at(&ZEROS[..len], offset)?;
+            offset += len as u64;
         }
         Ok(())
     }
@@ -106,10 +106,10 @@ impl DiskFile for RealFile {
     fn length(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut filled = 0;
-        while filled < into.len() {
-            match self.file.read_at(&mut into[filled..], offset + filled as u64) {
+        while filled < buf.len() {
+            match self.file.read_at(&mut buf[filled..], offset + filled as u64) {
                 Ok(0) => break,
                 Ok(read) => filled += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -132,7 +132,7 @@ impl DiskFile for RealFile {
             other => other?,
         }
         match self.durability {
-            Durability::Sync => self.fill(current_length, length),
+            Durability::Sync => self.write_zeros(current_length, length),
             Durability::NoSync => Ok(()),
         }
     }

@@ -11,46 +11,46 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
-use super::{Applied, Fsm, Subscribers, Work};
-use crate::shared::blocking;
+use super::{AppliedState, Fsm, Subscribers, Work};
+use crate::shared::run_blocking;
 use crate::snapshots::SnapshotFile;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Types};
 
 type SnapshotOf = openraft::type_config::alias::SnapshotOf<Types, SnapshotFile>;
 
-fn snapshot(file: SnapshotFile) -> SnapshotOf {
+fn to_snapshot(file: SnapshotFile) -> SnapshotOf {
     Snapshot { meta: file.meta.clone(), snapshot: file }
 }
 
 /// Builds a snapshot of the state that was applied when the builder was created.
 #[derive(Debug)]
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     fsm: Fsm,
-    applied: Arc<Applied>,
-    ready: Option<SnapshotFile>,
+    applied: Arc<AppliedState>,
+    existing: Option<SnapshotFile>,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf, io::Error> {
-        if let Some(ready) = self.ready.take() {
-            return Ok(snapshot(ready));
+        if let Some(existing) = self.existing.take() {
+            return Ok(to_snapshot(existing));
         }
         let (snapshots, applied) = (Arc::clone(&self.fsm.snapshots), Arc::clone(&self.applied));
         let now = self.fsm.clock.now();
-        let written = blocking(self.fsm.inline, move || snapshots.write(&applied, now)).await;
-        written?.map(snapshot).map_err(io::Error::other)
+        let written = run_blocking(self.fsm.inline, move || snapshots.write(&applied, now)).await;
+        written?.map(to_snapshot).map_err(io::Error::other)
     }
 }
 
 impl RaftStateMachine<Types> for Fsm {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let applied = self.published.applied.load();
-        Ok((applied.last, applied.membership.clone()))
+        Ok((applied.last_log_id, applied.membership.clone()))
     }
 
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
@@ -65,26 +65,27 @@ impl RaftStateMachine<Types> for Fsm {
         self.submit(|done| Work::Apply { entries: batch, subscribers: Subscribers::Present, done }).await
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         // A forced snapshot has to cover everything that is applied, which the newest one may not.
-        let ready = if force { None } else { Some(self.snapshots.newest()?) };
-        Some(Builder { fsm: self.clone(), applied: self.published.applied.load_full(), ready })
+        let existing = if force { None } else { Some(self.snapshots.newest()?) };
+        Some(SnapshotBuilder { fsm: self.clone(), applied: self.published.applied.load_full(), existing })
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { fsm: self.clone(), applied: self.published.applied.load_full(), ready: None }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { fsm: self.clone(), applied: self.published.applied.load_full(), existing: None }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> Result<(), io::Error> {
         let snapshots = Arc::clone(&self.snapshots);
-        let read = blocking(self.inline, move || snapshots.adopt(&file).and_then(|file| snapshots.read(&file))).await;
-        let state = read?.map_err(io::Error::other)?;
-        let (last, membership) = (meta.last_log_id, meta.last_membership.clone());
-        let applied = Applied { state: Arc::new(state), last, membership, restoring: false };
+        let result =
+            run_blocking(self.inline, move || snapshots.adopt(&file).and_then(|file| snapshots.read(&file))).await;
+        let state = result?.map_err(io::Error::other)?;
+        let (last_log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
+        let applied = AppliedState { state: Arc::new(state), last_log_id, membership, restoring: false };
         self.install(applied).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
-        Ok(self.snapshots.newest().map(snapshot))
+        Ok(self.snapshots.newest().map(to_snapshot))
     }
 }

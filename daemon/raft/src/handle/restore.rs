@@ -14,7 +14,7 @@ use crate::archive;
 use crate::error::{ProposeError, SnapshotError};
 use crate::node::NodeRequest;
 use crate::restore::{self, RestoreChunk};
-use crate::space::Purpose;
+use crate::space::WritePriority;
 use crate::types::Proposal;
 
 /// How many chunks are in flight at once.
@@ -23,14 +23,14 @@ const MAX_IN_FLIGHT: usize = 8;
 /// A reader that keeps a copy of what it reads. A snapshot needs a fifteenth of the memory of its state, and invalid
 /// input is rejected early.
 struct TeeReader<R> {
-    from: R,
+    inner: R,
     copy: Vec<u8>,
 }
 
 impl<R: Read> Read for TeeReader<R> {
-    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
-        let count = self.from.read(into)?;
-        self.copy.extend_from_slice(&into[..count]);
+    fn read(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
+        let count = self.inner.read(buf)?;
+        self.copy.extend_from_slice(&buf[..count]);
         Ok(count)
     }
 }
@@ -38,54 +38,54 @@ impl<R: Read> Read for TeeReader<R> {
 impl Raft {
     /// Verifies a whole snapshot and then replaces the cluster's state with it. Returns the index of the restored
     /// state. Concurrent writes are rejected.
-    pub async fn snapshot_restore(&self, from: impl Read + Send + 'static) -> Result<u64, SnapshotError> {
-        self.snapshot_restore_checked(from, |_| Ok(())).await
+    pub async fn snapshot_restore(&self, reader: impl Read + Send + 'static) -> Result<u64, SnapshotError> {
+        self.snapshot_restore_checked(reader, |_| Ok(())).await
     }
 
     /// Like `snapshot_restore`, but `check` sees the snapshot's state first and may reject it with a reason.
     pub async fn snapshot_restore_checked(
         &self,
-        from: impl Read + Send + 'static,
+        reader: impl Read + Send + 'static,
         check: impl FnOnce(&State) -> Result<(), String> + Send,
     ) -> Result<u64, SnapshotError> {
-        if !self.leads() {
+        if !self.is_leader() {
             self.core()?;
             return Err(ProposeError::NotLeader { leader: None }.into());
         }
         // A restore must not introduce a command set that some server cannot apply.
-        let (max, known) = (self.0.limits.restore, self.state().command_set());
-        let mut from = TeeReader { from: std::io::BufReader::new(from), copy: Vec::new() };
-        let read = self.0.runtime.pool.run(move || {
-            let (_, state) = archive::read(&mut from, max, known)?;
-            match from.read(&mut [0]) {
-                Ok(0) => Ok((from.copy, state)),
+        let (max, supported) = (self.0.limits.max_restore_bytes, self.state().command_set());
+        let mut reader = TeeReader { inner: std::io::BufReader::new(reader), copy: Vec::new() };
+        let decoded = self.0.runtime.pool.run(move || {
+            let (_, state) = archive::read(&mut reader, max, supported)?;
+            match reader.read(&mut [0]) {
+                Ok(0) => Ok((reader.copy, state)),
                 Ok(_) => Err(SnapshotError::Damaged("it has trailing data".to_owned())),
-                Err(source) => Err(SnapshotError::Io { what: "read the snapshot", source }),
+                Err(source) => Err(SnapshotError::Io { operation: "read the snapshot", source }),
             }
         });
-        let read = read.await;
-        let (saved, state) = read.map_err(|error| SnapshotError::Start(error.to_string()))??;
+        let decoded = decoded.await;
+        let (snapshot_bytes, state) = decoded.map_err(|error| SnapshotError::Start(error.to_string()))??;
         check(&state).map_err(SnapshotError::Rejected)?;
         if self.configuration().members.len() > 1 {
             // Run in a task, so that the restore completes even if the caller disconnects.
             let (raft, (done, result)) = (self.clone(), oneshot::channel());
             self.0.runtime.tasks.spawn(TaskKind::Background, async move {
-                let _gone = done.send(raft.restore_through_log(&saved, state).await);
+                let _ignored = done.send(raft.restore_through_log(&snapshot_bytes, state).await);
             });
             return result.await.map_err(|_| ProposeError::Stopped)?;
         }
-        drop(saved);
+        drop(snapshot_bytes);
         let state = Box::new(state);
         self.request(|done| NodeRequest::Restore { state, done }).await?
     }
 
     /// Restores on all servers by replicating the snapshot through the log. `state` is its decoded content.
-    async fn restore_through_log(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
-        let _guard = self.0.restoring.lock().await;
+    async fn restore_through_log(&self, snapshot_bytes: &[u8], state: State) -> Result<u64, SnapshotError> {
+        let _guard = self.0.restore_lock.lock().await;
         for _ in 0..MAX_ATTEMPTS {
-            match self.propose_chunks(saved, state.clone()).await {
+            match self.propose_chunks(snapshot_bytes, state.clone()).await {
                 // Retry as for any write. The chunks after a rejected one are ignored, so resend them all.
-                Err(SnapshotError::Refused(ProposeError::NoQuorum)) if self.leads() => {
+                Err(SnapshotError::Propose(ProposeError::NoQuorum)) if self.is_leader() => {
                     self.read_barrier().await?;
                 }
                 other => return other,
@@ -95,17 +95,17 @@ impl Raft {
     }
 
     /// Proposes the chunks of a restore.
-    async fn propose_chunks(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
-        let restore = self.0.runtime.seeds.seed();
-        self.0.shared.published.prepare(Some((restore, state)));
+    async fn propose_chunks(&self, snapshot_bytes: &[u8], state: State) -> Result<u64, SnapshotError> {
+        let restore_id = self.0.runtime.seeds.seed();
+        self.0.shared.published.set_prepared_restore(Some((restore_id, state)));
         let write = async {
             // Few enough that other writes can interleave, but several so that they share a disk sync.
             let mut in_flight = FuturesOrdered::new();
             let mut index = Err(SnapshotError::from(ProposeError::Uncertain));
-            for chunk in restore::split_into_chunks(restore, saved) {
+            for chunk in restore::split_into_chunks(restore_id, snapshot_bytes) {
                 let now = self.0.runtime.clock.now();
-                self.0.space.require_space(Purpose::Other, now)?;
-                let stored = chunk.stored(now);
+                self.0.space.require_space(WritePriority::Normal, now)?;
+                let stored = chunk.encode(now);
                 let stored = stored.map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
                 in_flight.push_back(self.submit(Proposal::stored(stored.into())).await?);
                 if in_flight.len() == MAX_IN_FLIGHT
@@ -120,13 +120,13 @@ impl Raft {
             index
         };
         let index = write.await;
-        self.0.shared.published.prepare(None);
+        self.0.shared.published.set_prepared_restore(None);
         if index.is_err() {
-            self.abort_restore(restore).await;
+            self.abort_restore(restore_id).await;
         }
         let index = index?;
         // A leader change aborted the restore.
-        if self.0.shared.published.restored.load(Ordering::SeqCst) != restore {
+        if self.0.shared.published.last_restore_id.load(Ordering::SeqCst) != restore_id {
             return Err(ProposeError::Uncertain.into());
         }
         // The restore is already durable in the log. This snapshot only compacts it.
@@ -141,12 +141,12 @@ impl Raft {
 
     /// Notifies all servers that a restore is aborted, so that they resume taking snapshots. If this fails, the next
     /// leader's first entry has the same effect.
-    async fn abort_restore(&self, restore: u64) {
-        let stored = RestoreChunk::abort_marker(restore).stored(self.0.runtime.clock.now());
+    async fn abort_restore(&self, restore_id: u64) {
+        let stored = RestoreChunk::abort_marker(restore_id).encode(self.0.runtime.clock.now());
         if let Ok(stored) = stored
             && let Ok(response) = self.submit(Proposal::stored(stored.into())).await
         {
-            let _no_leader = response.await;
+            let _ignored = response.await;
         }
     }
 }

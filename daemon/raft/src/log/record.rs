@@ -14,7 +14,7 @@ pub(crate) const COMMITTED: u8 = 3;
 pub(crate) const TRUNCATE: u8 = 4;
 
 /// Bytes of an entry's body before its payload: index, term, payload kind.
-pub(crate) const ENTRY_HEAD: usize = 17;
+pub(crate) const ENTRY_HEADER_BYTES: usize = 17;
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 pub(crate) const MEMBERSHIP: u8 = 2;
@@ -22,13 +22,13 @@ pub(crate) const MEMBERSHIP: u8 = 2;
 /// An entry in its on-disk encoding.
 #[derive(Debug)]
 pub(crate) struct StoredEntry {
-    pub(crate) id: LogId,
-    pub(crate) head: [u8; ENTRY_HEAD],
+    pub(crate) log_id: LogId,
+    pub(crate) header: [u8; ENTRY_HEADER_BYTES],
     pub(crate) payload: bytes::Bytes,
 }
 
 /// Encodes an entry.
-pub(crate) fn entry(entry: &Entry) -> Result<StoredEntry, rmp_serde::encode::Error> {
+pub(crate) fn encode_entry(entry: &Entry) -> Result<StoredEntry, rmp_serde::encode::Error> {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (BLANK, bytes::Bytes::new()),
         EntryPayload::Normal(proposal) => (COMMAND, proposal.stored.clone()),
@@ -36,75 +36,75 @@ pub(crate) fn entry(entry: &Entry) -> Result<StoredEntry, rmp_serde::encode::Err
             (MEMBERSHIP, rmp_serde::to_vec_named(&StoredServers::from(membership))?.into())
         }
     };
-    let mut head = [0; ENTRY_HEAD];
-    head[..8].copy_from_slice(&entry.log_id.index.to_le_bytes());
-    head[8..16].copy_from_slice(&entry.log_id.leader_id.term.to_le_bytes());
-    head[16] = kind;
-    Ok(StoredEntry { id: entry.log_id, head, payload })
+    let mut header = [0; ENTRY_HEADER_BYTES];
+    header[..8].copy_from_slice(&entry.log_id.index.to_le_bytes());
+    header[8..16].copy_from_slice(&entry.log_id.leader_id.term.to_le_bytes());
+    header[16] = kind;
+    Ok(StoredEntry { log_id: entry.log_id, header, payload })
 }
 
 /// Index, term and payload kind of a stored entry.
-pub(crate) fn entry_head(body: &[u8]) -> Option<(u64, u64, u8)> {
+pub(crate) fn decode_entry_header(body: &[u8]) -> Option<(u64, u64, u8)> {
     Some((u64_at(body, 0)?, u64_at(body, 8)?, *body.get(16)?))
 }
 
 /// Decodes an entry.
-pub(crate) fn read_entry(body: &[u8]) -> Result<Entry, String> {
-    read_with(body, bytes::Bytes::copy_from_slice)
+pub(crate) fn decode_entry(body: &[u8]) -> Result<Entry, String> {
+    decode_entry_with(body, bytes::Bytes::copy_from_slice)
 }
 
-/// Like [`read_entry`], without copying the payload.
-pub(crate) fn read_shared(body: &bytes::Bytes) -> Result<Entry, String> {
-    read_with(body, |rest| body.slice_ref(rest))
+/// Like [`decode_entry`], without copying the payload.
+pub(crate) fn decode_entry_zero_copy(body: &bytes::Bytes) -> Result<Entry, String> {
+    decode_entry_with(body, |rest| body.slice_ref(rest))
 }
 
-fn read_with(body: &[u8], bytes: impl FnOnce(&[u8]) -> bytes::Bytes) -> Result<Entry, String> {
-    let (index, term, kind) = entry_head(body).ok_or("it is too short")?;
-    let rest = body.get(ENTRY_HEAD..).unwrap_or_default();
+fn decode_entry_with(body: &[u8], to_bytes: impl FnOnce(&[u8]) -> bytes::Bytes) -> Result<Entry, String> {
+    let (index, term, kind) = decode_entry_header(body).ok_or("it is too short")?;
+    let rest = body.get(ENTRY_HEADER_BYTES..).unwrap_or_default();
     let payload: Payload = match kind {
         BLANK => EntryPayload::Blank,
-        COMMAND => EntryPayload::Normal(Proposal::stored(bytes(rest))),
+        COMMAND => EntryPayload::Normal(Proposal::stored(to_bytes(rest))),
         MEMBERSHIP => {
             let stored: StoredServers = rmp_serde::from_slice(rest).map_err(|error| error.to_string())?;
-            EntryPayload::Membership(stored.membership()?)
+            EntryPayload::Membership(stored.into_membership()?)
         }
         other => return Err(format!("its kind {other} is not known to this release: a newer one wrote it")),
     };
     Ok(Entry { log_id: log_id(term, index), payload })
 }
 
-pub(crate) fn vote(vote: &Vote) -> [u8; 25] {
+pub(crate) fn encode_vote(vote: &Vote) -> [u8; 25] {
     let mut body = [0; 25];
     body[..8].copy_from_slice(&vote.leader_id.term.to_le_bytes());
     body[8..24].copy_from_slice(&vote.leader_id.voted_for.0.0);
     body[24] = vote.committed.into();
     body
 }
-pub(crate) fn read_vote(body: &[u8]) -> Option<Vote> {
+pub(crate) fn decode_vote(body: &[u8]) -> Option<Vote> {
     let id = ServerId(NodeId(body.get(8..24)?.try_into().ok()?));
     let term = u64_at(body, 0)?;
     Some(if *body.get(24)? == 1 { Vote::new_committed(term, id) } else { Vote::new(term, id) })
 }
 
-pub(crate) fn id(id: LogId) -> [u8; 16] {
+pub(crate) fn encode_log_id(id: LogId) -> [u8; 16] {
     let mut body = [0; 16];
     body[..8].copy_from_slice(&id.index.to_le_bytes());
     body[8..].copy_from_slice(&id.leader_id.term.to_le_bytes());
     body
 }
-pub(crate) fn read_id(body: &[u8]) -> Option<LogId> {
+pub(crate) fn decode_log_id(body: &[u8]) -> Option<LogId> {
     Some(log_id(u64_at(body, 8)?, u64_at(body, 0)?))
 }
 
 /// The body of a truncation record: how many entries remain, counted from index 0, and the term of the last one.
-pub(crate) fn truncate(retained_count: u64, last: Option<LogId>) -> [u8; 16] {
+pub(crate) fn encode_truncate(retained_count: u64, last: Option<LogId>) -> [u8; 16] {
     let mut body = [0; 16];
     body[..8].copy_from_slice(&retained_count.to_le_bytes());
     body[8..].copy_from_slice(&last.map_or(0, |id| id.leader_id.term).to_le_bytes());
     body
 }
 /// Decodes how many entries remain, and the last one's id if present. Early builds did not write it.
-pub(crate) fn read_truncate(body: &[u8]) -> Option<(u64, Option<LogId>)> {
+pub(crate) fn decode_truncate(body: &[u8]) -> Option<(u64, Option<LogId>)> {
     let retained_count = u64_at(body, 0)?;
     let last = retained_count.checked_sub(1).and_then(|index| Some(log_id(u64_at(body, 8)?, index)));
     Some((retained_count, last))

@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use super::record;
 use crate::data_dir::recovery_advice;
-use crate::disk::{Disk, DiskFile, Open, read_all};
-use crate::frame::{self, Batch, HEADER, Header};
+use crate::disk::{Disk, DiskFile, OpenMode, read_all};
+use crate::frame::{self, BatchBuilder, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::types::{LogId, StoredMembership, Vote, log_id};
 
 /// Segments are preallocated in steps of this size.
-const RESERVE: u64 = 2 << 20;
+const PREALLOCATE_BYTES: u64 = 2 << 20;
 
 /// The location of an entry on disk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Position {
+pub(crate) struct EntryPosition {
     pub(crate) segment: u64,
     pub(crate) term: u64,
     pub(crate) offset: u32,
@@ -36,10 +36,10 @@ pub(crate) struct Position {
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The file system failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// Why it failed.
@@ -60,7 +60,7 @@ pub enum LogError {
     },
     /// A segment in the middle of the log is missing.
     #[error("the log lacks segment {number} in {directory}: put the file back; or, {}", recovery_advice(directory))]
-    Missing {
+    MissingSegment {
         /// The log directory.
         directory: PathBuf,
         /// The number of the segment.
@@ -76,12 +76,12 @@ struct Segment {
     file: Arc<dyn DiskFile>,
     salt: u32,
     /// The greatest index in it.
-    last: Option<u64>,
+    max_index: Option<u64>,
 }
 
 /// What a reader needs of a segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Readable {
+pub(crate) struct SegmentFile {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) path: PathBuf,
     pub(crate) salt: u32,
@@ -89,19 +89,19 @@ pub(crate) struct Readable {
 
 /// The contents of the log, as read when it was opened.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct LogContents {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     /// The entry before the first.
     pub(crate) previous: Option<LogId>,
-    pub(crate) positions: VecDeque<Position>,
+    pub(crate) positions: VecDeque<EntryPosition>,
     /// The last two memberships of the log.
     pub(crate) memberships: Vec<StoredMembership>,
     /// Bytes of a torn write that were truncated.
-    pub(crate) torn: u64,
+    pub(crate) torn_bytes: u64,
 }
 
-impl Found {
+impl LogContents {
     pub(crate) fn first_index(&self) -> u64 {
         self.previous.map_or(0, |id| id.index.saturating_add(1))
     }
@@ -122,7 +122,7 @@ pub(crate) struct Segments {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     /// The size at which a segment is closed.
-    max: u64,
+    max_segment_bytes: u64,
     segments: VecDeque<Segment>,
     salt: u32,
     /// Where the next batch goes.
@@ -132,17 +132,22 @@ pub(crate) struct Segments {
     vote: Option<Vote>,
     committed: Option<LogId>,
     last: Option<LogId>,
-    batch: Batch,
+    batch: BatchBuilder,
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
-    move |source| LogError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
+    move |source| LogError::Io { operation, path: path.to_owned(), source }
 }
 
 impl Segments {
     /// Opens or creates the log in a directory. The last segment is copied into a new file, because after a crash or a
     /// failed sync its cached pages may never have reached the disk. `salt` is any number that differs between runs.
-    pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path, salt: u32, max: u64) -> Result<(Self, Found), LogError> {
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        salt: u32,
+        max_segment_bytes: u64,
+    ) -> Result<(Self, LogContents), LogError> {
         disk.create_directory(directory).map_err(io_error("create", directory))?;
         let mut numbers = Vec::new();
         for name in disk.list(directory).map_err(io_error("read", directory))? {
@@ -157,7 +162,7 @@ impl Segments {
         let mut log = Self {
             disk,
             directory: directory.to_owned(),
-            max: max.min(1 << 30),
+            max_segment_bytes: max_segment_bytes.min(1 << 30),
             segments: VecDeque::new(),
             salt,
             end: 0,
@@ -166,24 +171,24 @@ impl Segments {
             vote: None,
             committed: None,
             last: None,
-            batch: Batch::default(),
+            batch: BatchBuilder::default(),
         };
-        let mut found = Found::default();
+        let mut contents = LogContents::default();
         for (index, number) in numbers.iter().enumerate() {
-            if let Some(before) = log.segments.back()
-                && before.number + 1 != *number
+            if let Some(previous) = log.segments.back()
+                && previous.number + 1 != *number
             {
-                return Err(LogError::Missing { directory: directory.to_owned(), number: before.number + 1 });
+                return Err(LogError::MissingSegment { directory: directory.to_owned(), number: previous.number + 1 });
             }
-            log.load(*number, index + 1 == numbers.len(), &mut found)?;
+            log.load(*number, index + 1 == numbers.len(), &mut contents)?;
         }
-        log.vote = found.vote;
-        log.committed = found.committed;
-        log.last = found.last();
+        log.vote = contents.vote;
+        log.committed = contents.committed;
+        log.last = contents.last();
         if log.segments.is_empty() {
-            log.begin(1, None).map_err(io_error("create the first segment of", directory))?;
+            log.start_segment(1, None).map_err(io_error("create the first segment of", directory))?;
         }
-        Ok((log, found))
+        Ok((log, contents))
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -191,37 +196,40 @@ impl Segments {
     }
 
     /// Reads one segment into `contents`.
-    fn load(&mut self, number: u64, newest: bool, found: &mut Found) -> Result<(), LogError> {
+    fn load(&mut self, number: u64, is_newest: bool, contents: &mut LogContents) -> Result<(), LogError> {
         let path = self.path(number);
-        let file = self.disk.open(&path, Open::Read).map_err(io_error("open", &path))?;
+        let file = self.disk.open(&path, OpenMode::Read).map_err(io_error("open", &path))?;
         let bytes = read_all(&*file).map_err(io_error("read", &path))?;
         let damaged = |offset: usize, reason: &str| LogError::Damaged {
             path: path.clone(),
             offset: offset as u64,
             reason: reason.to_owned(),
         };
-        let location = SegmentPosition { number, first: self.segments.is_empty(), newest, next_batch: self.next_batch };
-        let LoadedSegment { header, end: at, next_batch, last } =
-            parse_segment(&bytes, &location, found).map_err(|(offset, reason)| damaged(offset, &reason))?;
+        let location =
+            SegmentPosition { number, is_oldest: self.segments.is_empty(), is_newest, next_batch: self.next_batch };
+        let ParsedSegment { header, end, next_batch, max_index } =
+            parse_segment(&bytes, &location, contents).map_err(|(offset, reason)| damaged(offset, &reason))?;
         self.next_batch = next_batch;
-        let mut segment = Segment { number, path: path.clone(), file, salt: header.salt, last };
-        if newest {
+        let mut segment = Segment { number, path: path.clone(), file, salt: header.salt, max_index };
+        if is_newest {
             self.salt = header.salt;
-            self.end = at as u64;
-            let renewed = match self.renew(&segment.path, &bytes[..at]) {
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => self.rewrite(&segment.path, &bytes, at),
-                renewed => renewed,
+            self.end = end as u64;
+            let replaced = match self.replace_file(&segment.path, &bytes[..end]) {
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    self.rewrite_in_place(&segment.path, &bytes, end)
+                }
+                replaced => replaced,
             };
-            segment.file = renewed.map_err(io_error("write a fresh copy of", &segment.path))?;
+            segment.file = replaced.map_err(io_error("write a fresh copy of", &segment.path))?;
         }
         self.segments.push_back(segment);
         Ok(())
     }
 
     /// Atomically replaces a segment with a new file that has these bytes.
-    fn renew(&mut self, path: &Path, intact: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
+    fn replace_file(&mut self, path: &Path, intact: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
         let temporary = path.with_extension("tmp");
-        let file = self.disk.open(&temporary, Open::Create)?;
+        let file = self.disk.open(&temporary, OpenMode::Create)?;
         file.write_at(intact, 0)?;
         file.sync()?;
         self.disk.rename(&temporary, path)?;
@@ -231,12 +239,12 @@ impl Segments {
     }
 
     /// The fallback for a full disk: rewrites the valid prefix in place and zeroes the rest.
-    fn rewrite(&mut self, path: &Path, bytes: &[u8], intact: usize) -> io::Result<Arc<dyn DiskFile>> {
+    fn rewrite_in_place(&mut self, path: &Path, bytes: &[u8], intact: usize) -> io::Result<Arc<dyn DiskFile>> {
         match self.disk.remove(&path.with_extension("tmp")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let file = self.disk.open(path, Open::Write)?;
+        let file = self.disk.open(path, OpenMode::Write)?;
         file.write_at(&bytes[..intact], 0)?;
         file.write_at(&vec![0; bytes.len() - intact], intact as u64)?;
         file.sync()?;
@@ -245,78 +253,78 @@ impl Segments {
     }
 
     /// Starts a segment; entries after `previous` follow.
-    fn begin(&mut self, number: u64, previous: Option<LogId>) -> io::Result<()> {
+    fn start_segment(&mut self, number: u64, previous: Option<LogId>) -> io::Result<()> {
         // Use a new salt, so that leftover blocks of an old file cannot pass as this segment's.
         self.salt = self.salt.wrapping_mul(0x9e37_79b1).wrapping_add(number as u32 | 1);
-        let header = Header {
+        let header = SegmentHeader {
             number,
             first_batch: self.next_batch,
             previous: previous.map(|id| (id.index, id.leader_id.term)),
             salt: self.salt,
         };
         let path = self.path(number);
-        let file = self.renew(&path, &header.encode())?;
-        self.end = HEADER as u64;
-        self.segments.push_back(Segment { number, path, file, salt: self.salt, last: None });
+        let file = self.replace_file(&path, &header.encode())?;
+        self.end = SEGMENT_HEADER_BYTES as u64;
+        self.segments.push_back(Segment { number, path, file, salt: self.salt, max_index: None });
         Ok(())
     }
 
     fn start_batch(&mut self) {
         self.batch.clear();
-        if self.end == HEADER as u64 {
+        if self.end == SEGMENT_HEADER_BYTES as u64 {
             if let Some(vote) = &self.vote {
-                self.batch.push(self.salt, record::VOTE, &[&record::vote(vote)]);
+                self.batch.push(self.salt, record::VOTE, &[&record::encode_vote(vote)]);
             }
             if let Some(committed) = self.committed {
-                self.batch.push(self.salt, record::COMMITTED, &[&record::id(committed)]);
+                self.batch.push(self.salt, record::COMMITTED, &[&record::encode_log_id(committed)]);
             }
         }
     }
 
     /// Writes and syncs changes in order, and returns the positions of the entries.
-    pub(crate) fn write(&mut self, changes: &[Change]) -> io::Result<Vec<Position>> {
-        if self.end > self.max {
-            let number = self.newest() + 1;
-            self.begin(number, self.last)?;
+    pub(crate) fn write(&mut self, changes: &[Change]) -> io::Result<Vec<EntryPosition>> {
+        if self.end > self.max_segment_bytes {
+            let number = self.newest_number() + 1;
+            self.start_segment(number, self.last)?;
         }
         let mut positions = Vec::with_capacity(changes.len());
         self.start_batch();
-        let mut wrote = false;
+        let mut has_flushed = false;
         for change in changes {
-            if self.batch.is_full() || self.batch.bytes.len() as u64 > self.max {
+            if self.batch.is_full() || self.batch.bytes.len() as u64 > self.max_segment_bytes {
                 self.flush()?;
-                wrote = true;
+                has_flushed = true;
                 self.start_batch();
             }
             match change {
                 Change::Entry(stored) => {
-                    let at = self.batch.push(self.salt, record::ENTRY, &[&stored.head, &stored.payload]);
-                    positions.push(Position {
-                        segment: self.newest(),
-                        term: stored.id.leader_id.term,
-                        offset: (self.end + at.start as u64) as u32,
-                        length: at.len() as u32,
+                    let range = self.batch.push(self.salt, record::ENTRY, &[&stored.header, &stored.payload]);
+                    positions.push(EntryPosition {
+                        segment: self.newest_number(),
+                        term: stored.log_id.leader_id.term,
+                        offset: (self.end + range.start as u64) as u32,
+                        length: range.len() as u32,
                     });
-                    self.last = Some(stored.id);
+                    self.last = Some(stored.log_id);
                     if let Some(segment) = self.segments.back_mut() {
-                        segment.last = segment.last.max(Some(stored.id.index));
+                        segment.max_index = segment.max_index.max(Some(stored.log_id.index));
                     }
                 }
                 Change::Vote(vote) => {
-                    self.batch.push(self.salt, record::VOTE, &[&record::vote(vote)]);
+                    self.batch.push(self.salt, record::VOTE, &[&record::encode_vote(vote)]);
                     self.vote = Some(*vote);
                 }
                 Change::Committed(committed) => {
-                    self.batch.push(self.salt, record::COMMITTED, &[&record::id(*committed)]);
+                    self.batch.push(self.salt, record::COMMITTED, &[&record::encode_log_id(*committed)]);
                     self.committed = Some(*committed);
                 }
                 Change::Truncate { retained_count, last } => {
-                    self.batch.push(self.salt, record::TRUNCATE, &[&record::truncate(*retained_count, *last)]);
+                    self.batch.push(self.salt, record::TRUNCATE, &[&record::encode_truncate(*retained_count, *last)]);
                     self.last = *last;
                 }
             }
         }
-        if !self.batch.is_empty() || !wrote {
+        if !self.batch.is_empty() || !has_flushed {
             self.flush()?;
         }
         Ok(positions)
@@ -327,8 +335,8 @@ impl Segments {
         let bytes = self.batch.seal(self.salt, self.next_batch);
         let end = self.end + bytes.len() as u64;
         if end > self.reserved {
-            segment.file.reserve(end.next_multiple_of(RESERVE))?;
-            self.reserved = end.next_multiple_of(RESERVE);
+            segment.file.reserve(end.next_multiple_of(PREALLOCATE_BYTES))?;
+            self.reserved = end.next_multiple_of(PREALLOCATE_BYTES);
         }
         segment.file.write_at(bytes, self.end)?;
         segment.file.sync()?;
@@ -340,10 +348,10 @@ impl Segments {
     }
 
     /// Removes segments whose entries are all at or below `up_to`; returns the number of the first that is left.
-    pub(crate) fn drop_through(&mut self, upto: u64) -> io::Result<u64> {
+    pub(crate) fn remove_through(&mut self, up_to: u64) -> io::Result<u64> {
         while self.segments.len() > 1
             && let Some(oldest) = self.segments.front()
-            && oldest.last.is_none_or(|last| last <= upto)
+            && oldest.max_index.is_none_or(|last| last <= up_to)
         {
             // If a removal fails, keep the later segments too: a log with a gap cannot be opened.
             if let Err(error) = self.disk.remove(&oldest.path)
@@ -358,9 +366,9 @@ impl Segments {
 
     /// Restarts the log after `previous`, which a snapshot covers, and deletes all older segments.
     pub(crate) fn reset(&mut self, previous: LogId) -> io::Result<()> {
-        let number = self.newest() + 1;
+        let number = self.newest_number() + 1;
         self.last = Some(previous);
-        self.begin(number, Some(previous))?;
+        self.start_segment(number, Some(previous))?;
         // The vote must be durable in the new segment before the old ones are removed.
         self.write(&[])?;
         while self.segments.len() > 1 {
@@ -372,20 +380,20 @@ impl Segments {
     }
 
     /// The segments as readers need them, by number.
-    pub(crate) fn readable(&self) -> BTreeMap<u64, Readable> {
-        let to_readable = |segment: &Segment| Readable {
+    pub(crate) fn files(&self) -> BTreeMap<u64, SegmentFile> {
+        let to_file = |segment: &Segment| SegmentFile {
             file: Arc::clone(&segment.file),
             path: segment.path.clone(),
             salt: segment.salt,
         };
-        self.segments.iter().map(|segment| (segment.number, to_readable(segment))).collect()
+        self.segments.iter().map(|segment| (segment.number, to_file(segment))).collect()
     }
     /// The last entry written.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.last
     }
     /// The number of the newest segment.
-    pub(crate) fn newest(&self) -> u64 {
+    pub(crate) fn newest_number(&self) -> u64 {
         self.segments.back().map_or(0, |segment| segment.number)
     }
 }
@@ -409,32 +417,32 @@ pub(crate) struct SegmentPosition {
     /// The number in its file name.
     pub(crate) number: u64,
     /// Whether it is the oldest segment.
-    pub(crate) first: bool,
+    pub(crate) is_oldest: bool,
     /// Whether it is the newest segment, the only one whose end may be torn.
-    pub(crate) newest: bool,
+    pub(crate) is_newest: bool,
     /// The batch that comes next, unless it is the first segment.
     pub(crate) next_batch: u64,
 }
 
 /// The result of parsing a segment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoadedSegment {
-    pub(crate) header: Header,
+pub(crate) struct ParsedSegment {
+    pub(crate) header: SegmentHeader,
     /// Where the last whole batch ends.
     pub(crate) end: usize,
     pub(crate) next_batch: u64,
     /// The highest index in it, including entries that were later truncated.
-    pub(crate) last: Option<u64>,
+    pub(crate) max_index: Option<u64>,
 }
 
 /// Parses one segment into `contents` without I/O. The error is the offset and description of the corruption.
 pub(crate) fn parse_segment(
     bytes: &[u8],
     location: &SegmentPosition,
-    found: &mut Found,
-) -> Result<LoadedSegment, (usize, String)> {
+    contents: &mut LogContents,
+) -> Result<ParsedSegment, (usize, String)> {
     let damaged = |offset: usize, reason: &str| Err((offset, reason.to_owned()));
-    let Some(header) = Header::decode(bytes) else {
+    let Some(header) = SegmentHeader::decode(bytes) else {
         return damaged(0, "its header is not that of a log segment");
     };
     if header.number != location.number {
@@ -442,82 +450,96 @@ pub(crate) fn parse_segment(
     }
     let previous = header.previous.map(|(index, term)| log_id(term, index));
     let mut next_batch = location.next_batch;
-    if location.first {
+    if location.is_oldest {
         next_batch = header.first_batch;
-        found.previous = previous;
+        contents.previous = previous;
     } else if header.first_batch != next_batch {
         return damaged(0, "the previous segment is truncated");
-    } else if previous != found.last() {
-        if previous <= found.last() {
+    } else if previous != contents.last() {
+        if previous <= contents.last() {
             return damaged(0, "it does not follow the segment before it");
         }
         // A snapshot replaced all earlier entries.
-        found.previous = previous;
-        found.positions.clear();
-        found.memberships.clear();
+        contents.previous = previous;
+        contents.positions.clear();
+        contents.memberships.clear();
     }
-    let mut greatest = None;
-    let mut at = HEADER;
-    while let Some(batch) = frame::batch(bytes, at, header.salt) {
+    let mut max_index = None;
+    let mut batch_offset = SEGMENT_HEADER_BYTES;
+    while let Some(batch) = frame::decode_batch(bytes, batch_offset, header.salt) {
         if batch.number != next_batch {
-            return damaged(at, "a write before this one is missing");
+            return damaged(batch_offset, "a write before this one is missing");
         }
         for record in &batch.records {
             let body = record.body(bytes);
-            let position = (location.number, record.at.start);
-            replay(record.kind, body, position, record.at.len(), found).map_err(|reason| (record.at.start, reason))?;
+            let position = (location.number, record.range.start);
+            replay_record(record.kind, body, position, record.range.len(), contents)
+                .map_err(|reason| (record.range.start, reason))?;
         }
-        greatest = greatest.max(found.last().map(|last| last.index));
+        max_index = max_index.max(contents.last().map(|last| last.index));
         next_batch = next_batch.saturating_add(1);
-        at = batch.end;
+        batch_offset = batch.end;
     }
-    let rest = bytes.get(at..).unwrap_or_default();
-    let torn = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    if torn > 0 {
-        if !location.newest {
-            return damaged(at, "a write in the middle of the log is incomplete");
+    let rest = bytes.get(batch_offset..).unwrap_or_default();
+    let torn_bytes = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    if torn_bytes > 0 {
+        if !location.is_newest {
+            return damaged(batch_offset, "a write in the middle of the log is incomplete");
         }
-        if let Some(later) = frame::batch_after(&bytes[..at + torn], at + 1, header.salt) {
-            return damaged(at, &format!("a write is incomplete, but a later one at byte {later} is complete"));
+        if let Some(later_offset) =
+            frame::find_batch_after(&bytes[..batch_offset + torn_bytes], batch_offset + 1, header.salt)
+        {
+            return damaged(
+                batch_offset,
+                &format!("a write is incomplete, but a later one at byte {later_offset} is complete"),
+            );
         }
-        found.torn = torn as u64;
+        contents.torn_bytes = torn_bytes as u64;
     }
-    Ok(LoadedSegment { header, end: at, next_batch, last: greatest })
+    Ok(ParsedSegment { header, end: batch_offset, next_batch, max_index })
 }
 
 /// Applies one record to `contents`.
-fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Found) -> Result<(), String> {
+fn replay_record(
+    kind: u8,
+    body: &[u8],
+    location: (u64, usize),
+    length: usize,
+    contents: &mut LogContents,
+) -> Result<(), String> {
     match kind {
         record::ENTRY => {
-            let (index, term, payload) = record::entry_head(body).ok_or("an entry is too short")?;
-            if index != found.next_index() {
-                return Err(format!("found entry {index} instead of entry {}", found.next_index()));
+            let (index, term, payload_kind) = record::decode_entry_header(body).ok_or("an entry is too short")?;
+            if index != contents.next_index() {
+                return Err(format!("found entry {index} instead of entry {}", contents.next_index()));
             }
-            if payload == record::MEMBERSHIP {
-                let entry = record::read_entry(body)?;
+            if payload_kind == record::MEMBERSHIP {
+                let entry = record::decode_entry(body)?;
                 if let openraft::EntryPayload::Membership(membership) = entry.payload {
-                    found.memberships.push(StoredMembership::new(Some(entry.log_id), membership));
-                    let excess = found.memberships.len().saturating_sub(2);
-                    found.memberships.drain(..excess);
+                    contents.memberships.push(StoredMembership::new(Some(entry.log_id), membership));
+                    let excess = contents.memberships.len().saturating_sub(2);
+                    contents.memberships.drain(..excess);
                 }
             }
-            let (segment, offset) = at;
-            found.positions.push_back(Position { segment, term, offset: offset as u32, length: length as u32 });
+            let (segment, offset) = location;
+            contents.positions.push_back(EntryPosition { segment, term, offset: offset as u32, length: length as u32 });
         }
-        record::VOTE => found.vote = Some(record::read_vote(body).ok_or("a vote is too short")?),
-        record::COMMITTED => found.committed = Some(record::read_id(body).ok_or("a commit mark is too short")?),
+        record::VOTE => contents.vote = Some(record::decode_vote(body).ok_or("a vote is too short")?),
+        record::COMMITTED => {
+            contents.committed = Some(record::decode_log_id(body).ok_or("a commit mark is too short")?)
+        }
         record::TRUNCATE => {
-            let (retained_count, last) = record::read_truncate(body).ok_or("a truncation is too short")?;
-            match retained_count.checked_sub(found.first_index()) {
-                Some(keep) => found.positions.truncate(usize::try_from(keep).unwrap_or(usize::MAX)),
+            let (retained_count, last) = record::decode_truncate(body).ok_or("a truncation is too short")?;
+            match retained_count.checked_sub(contents.first_index()) {
+                Some(retained_len) => contents.positions.truncate(usize::try_from(retained_len).unwrap_or(usize::MAX)),
                 // The truncated entries were in segments that have since been deleted after a snapshot.
                 None if retained_count == 0 || last.is_some() => {
-                    found.previous = last;
-                    found.positions.clear();
+                    contents.previous = last;
+                    contents.positions.clear();
                 }
                 None => return Err(format!("it truncates the log at entry {retained_count}, which is missing")),
             }
-            found.memberships.retain(|stored| stored.log_id().is_some_and(|id| id.index < retained_count));
+            contents.memberships.retain(|stored| stored.log_id().is_some_and(|id| id.index < retained_count));
         }
         other => return Err(format!("its record kind {other} is not known to this release: a newer one wrote it")),
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
-use super::{Log, Request, locked, record};
+use super::{Log, WriteRequest, lock, record};
 use crate::network;
 use crate::types::{Entry, LogId, Types, Vote};
 use crate::wire;
@@ -31,7 +31,7 @@ impl RaftLogReader<Types> for Log {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let first = locked(&self.0.view).purged.map_or(0, |id| id.index + 1);
+        let first = lock(&self.0.view).purged.map_or(0, |id| id.index + 1);
         self.read(start.max(first)..end)
     }
     /// Returns at most one message's worth of entries, but at least one entry.
@@ -41,13 +41,13 @@ impl RaftLogReader<Types> for Log {
         // Entries in memory are shared, not copied. Those on disk are read in small batches.
         while start + (entries.len() as u64) < end {
             let from = start + entries.len() as u64;
-            let more = self.read(from..end.min(from + READ_BATCH))?;
-            if more.is_empty() {
+            let batch = self.read(from..end.min(from + READ_BATCH))?;
+            if batch.is_empty() {
                 break;
             }
-            for entry in more {
+            for entry in batch {
                 total_size += network::wire_size(&entry.payload);
-                if total_size > wire::BATCH && !entries.is_empty() {
+                if total_size > wire::MAX_APPEND_BYTES && !entries.is_empty() {
                     return Ok(entries);
                 }
                 entries.push(entry);
@@ -56,7 +56,7 @@ impl RaftLogReader<Types> for Log {
         Ok(entries)
     }
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(locked(&self.0.view).vote)
+        Ok(lock(&self.0.view).vote)
     }
 }
 
@@ -64,7 +64,7 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let view = locked(&self.0.view);
+        let view = lock(&self.0.view);
         Ok(LogState { last_purged_log_id: view.purged.or(view.previous), last_log_id: view.last })
     }
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -72,18 +72,18 @@ impl RaftLogStorage<Types> for Log {
     }
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
-        self.enqueue_and_wait(|done| Request::Vote { vote, done }).await?;
-        locked(&self.0.view).vote = Some(vote);
+        self.enqueue_and_wait(|done| WriteRequest::Vote { vote, done }).await?;
+        lock(&self.0.view).vote = Some(vote);
         Ok(())
     }
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         // It is written with the next entries. Losing it only causes entries to be applied again.
-        locked(&self.0.view).committed = committed;
-        locked(&self.0.queue).committed = committed;
+        lock(&self.0.view).committed = committed;
+        lock(&self.0.queue).committed = committed;
         Ok(())
     }
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let view = locked(&self.0.view);
+        let view = lock(&self.0.view);
         Ok(view.committed.min(view.last))
     }
     async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> Result<(), io::Error>
@@ -94,50 +94,52 @@ impl RaftLogStorage<Types> for Log {
         let mut stored = Vec::new();
         let mut bytes = 0;
         {
-            let mut view = locked(&self.0.view);
-            view.release(self.0.published.count());
+            let mut view = lock(&self.0.view);
+            view.evict_cached(self.0.published.applied_count());
             for entry in entries {
-                let encoded = record::entry(&entry).map_err(io::Error::other)?;
+                let encoded = record::encode_entry(&entry).map_err(io::Error::other)?;
                 bytes += encoded.payload.len() as u64;
                 view.last = Some(entry.log_id);
                 view.cached.push_back(entry);
                 stored.push(encoded);
             }
         }
-        let before = self.0.appended.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.0.appended_bytes.fetch_add(bytes, Ordering::Relaxed);
         let (growth_notify, step) = &self.0.growth_notify;
         if before / step != (before + bytes) / step {
             growth_notify.notify_one();
         }
-        self.enqueue(Request::Append { entries: stored, done });
+        self.enqueue(WriteRequest::Append { entries: stored, done });
         Ok(())
     }
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let retained_count = last.map_or(0, |id| id.index + 1);
         {
-            let mut view = locked(&self.0.view);
+            let mut view = lock(&self.0.view);
             if retained_count > view.last.map_or(0, |id| id.index + 1) {
                 return Ok(());
             }
-            let keep = usize::try_from(retained_count.saturating_sub(view.cached_from)).unwrap_or(usize::MAX);
-            view.cached.truncate(keep);
+            let retained_len = usize::try_from(retained_count.saturating_sub(view.cached_from)).unwrap_or(usize::MAX);
+            view.cached.truncate(retained_len);
             view.cached_from = view.cached_from.min(retained_count);
             view.last = last;
         }
-        self.enqueue_and_wait(|done| Request::Truncate { retained_count, last, done }).await
+        self.enqueue_and_wait(|done| WriteRequest::Truncate { retained_count, last, done }).await
     }
-    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+    async fn purge(&mut self, up_to: LogId) -> Result<(), io::Error> {
         let last = {
-            let mut view = locked(&self.0.view);
-            view.purged = Some(upto);
+            let mut view = lock(&self.0.view);
+            view.purged = Some(up_to);
             view.last
         };
-        if last.is_none_or(|last| last < upto || last.index < upto.index) {
+        if last.is_none_or(|last| last < up_to || last.index < up_to.index) {
             // A snapshot reaches beyond the log, so the log restarts after it. The index counts too: a stale last entry
             // of a higher term would otherwise leave a gap.
-            return self.enqueue_and_wait(|done| Request::Reset { previous: upto, done }).await;
+            return self.enqueue_and_wait(|done| WriteRequest::Reset { previous: up_to, done }).await;
         }
-        self.enqueue(Request::Purge { upto: upto.index.min(self.0.removable.load(Ordering::Relaxed)) });
+        self.enqueue(WriteRequest::Purge {
+            up_to: up_to.index.min(self.0.max_removable_index.load(Ordering::Relaxed)),
+        });
         Ok(())
     }
 }

@@ -12,9 +12,9 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, RaftLogReader as _, StorageError};
 
-use super::{Log, Synced, Writer, locked};
+use super::{LastSynced, Log, WriterHandle, lock};
 use crate::disk::{Disk, RealDisk};
-use crate::fsm::{Applied, Fsm, Published};
+use crate::fsm::{AppliedState, Fsm, PublishedState};
 use crate::membership::ServerId;
 use crate::snapshots::{SnapshotFile, Snapshots};
 use crate::testing::Scratch;
@@ -28,9 +28,9 @@ impl From<u64> for ServerId {
 
 /// The log, except that an empty one starts at the index of its first entry. Some cases of the suite skip index 0,
 /// which openraft itself never does.
-struct AnyStart(Log);
+struct AnyStartIndexLog(Log);
 
-impl RaftLogStorage<Types> for AnyStart {
+impl RaftLogStorage<Types> for AnyStartIndexLog {
     type LogReader = Log;
 
     async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> io::Result<()>
@@ -40,8 +40,8 @@ impl RaftLogStorage<Types> for AnyStart {
     {
         let mut entries = entries.into_iter().peekable();
         if let (None, Some(first)) = (self.0.last(), entries.peek()) {
-            let mut view = locked(&self.0.0.view);
-            (view.first, view.cached_from) = (first.log_id.index, first.log_id.index);
+            let mut view = lock(&self.0.0.view);
+            (view.first_index, view.cached_from) = (first.log_id.index, first.log_id.index);
         }
         self.0.append(entries, done).await
     }
@@ -63,16 +63,16 @@ impl RaftLogStorage<Types> for AnyStart {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         self.0.truncate_after(last).await
     }
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(upto).await
+    async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
+        self.0.purge(up_to).await
     }
 }
 
 /// The state machine, with the step that the network takes before a snapshot is installed: it copies the file into this
 /// server's directory.
-struct Receiving(Fsm);
+struct SnapshotCopyingFsm(Fsm);
 
-impl RaftStateMachine<Types> for Receiving {
+impl RaftStateMachine<Types> for SnapshotCopyingFsm {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = <Fsm as RaftStateMachine<Types>>::SnapshotBuilder;
 
@@ -101,30 +101,32 @@ impl RaftStateMachine<Types> for Receiving {
     }
 }
 
-fn open(scratch: &Scratch) -> (Writer, Log, Fsm) {
+fn open(scratch: &Scratch) -> (WriterHandle, Log, Fsm) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let published = Arc::new(Published::new(Applied::default()));
+    let published = Arc::new(PublishedState::new(AppliedState::default()));
     let (snapshots, _) = Snapshots::open(Arc::clone(&disk), &scratch.0.join("snapshots"), CommandSet::CURRENT).unwrap();
     let (directory, growth_notify) = (scratch.0.join("log"), (Arc::default(), u64::MAX));
     let opened =
-        Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), growth_notify, false, Synced::default());
+        Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), growth_notify, false, LastSynced::default());
     let (log, writer, _) = opened.unwrap();
     (writer, log, Fsm::start(published, Arc::new(snapshots), Runtime::real(1).clock, false).unwrap())
 }
 
-struct OnDisk;
+struct DiskStoreBuilder;
 
-impl StoreBuilder<Types, AnyStart, Receiving, (Writer, Scratch)> for OnDisk {
-    async fn build(&self) -> Result<((Writer, Scratch), AnyStart, Receiving), StorageError<Types>> {
+impl StoreBuilder<Types, AnyStartIndexLog, SnapshotCopyingFsm, (WriterHandle, Scratch)> for DiskStoreBuilder {
+    async fn build(
+        &self,
+    ) -> Result<((WriterHandle, Scratch), AnyStartIndexLog, SnapshotCopyingFsm), StorageError<Types>> {
         let scratch = Scratch::new("suite");
         let (writer, log, fsm) = open(&scratch);
-        Ok(((writer, scratch), AnyStart(log), Receiving(fsm)))
+        Ok(((writer, scratch), AnyStartIndexLog(log), SnapshotCopyingFsm(fsm)))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_and_the_state_machine_pass_openrafts_storage_suite() {
-    Suite::test_all(OnDisk).await.unwrap();
+    Suite::test_all(DiskStoreBuilder).await.unwrap();
 }
 
 #[tokio::test]

@@ -9,9 +9,9 @@ use crate::types::LogId;
 
 /// The id of the last synced entry. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Synced(Arc<Mutex<Option<LogId>>>);
+pub(crate) struct LastSynced(Arc<Mutex<Option<LogId>>>);
 
-impl Synced {
+impl LastSynced {
     fn lock(&self) -> MutexGuard<'_, Option<LogId>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -23,7 +23,7 @@ impl Synced {
         *self.lock() = last;
     }
     /// Call before a truncation: the entries after `last` may or may not survive until it is synced.
-    pub(crate) fn lower(&self, last: Option<LogId>) {
+    pub(crate) fn lower_to(&self, last: Option<LogId>) {
         let mut synced = self.lock();
         *synced = (*synced).min(last);
     }
@@ -36,11 +36,11 @@ mod tests {
 
     #[test]
     fn entries_being_truncated_do_not_count_as_lost() {
-        let synced = Synced::default();
+        let synced = LastSynced::default();
         synced.set(Some(log_id(2, 9)));
-        synced.lower(Some(log_id(1, 5)));
+        synced.lower_to(Some(log_id(1, 5)));
         assert_eq!(synced.get(), Some(log_id(1, 5)));
-        synced.lower(Some(log_id(2, 7)));
+        synced.lower_to(Some(log_id(2, 7)));
         assert_eq!(synced.get(), Some(log_id(1, 5)), "lowered, never raised");
         synced.set(Some(log_id(3, 6)));
         assert_eq!(synced.clone().get(), Some(log_id(3, 6)));

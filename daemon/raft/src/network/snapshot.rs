@@ -12,10 +12,10 @@ use openraft::errors::{NetworkError, StreamingError};
 use openraft::raft::SnapshotResponse;
 
 use super::{Peer, PeerError};
-use crate::disk::{Disk, DiskFile, Open};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::snapshots::SnapshotFile;
 use crate::types::{Types, Vote};
-use crate::wire::{self, CHUNK, SnapshotChunk, SnapshotChunkResponse};
+use crate::wire::{self, MAX_CHUNK_BYTES, SnapshotChunk, SnapshotChunkResponse};
 
 /// The timeout of one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,7 +24,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 type SendError = StreamingError<Types>;
 
-fn disk_failed(error: &io::Error) -> SendError {
+fn disk_error(error: &io::Error) -> SendError {
     tracing::error!(%error, "cannot read a snapshot that another server needs");
     StreamingError::Network(NetworkError::new(error))
 }
@@ -37,12 +37,13 @@ pub(super) async fn send(
 ) -> Result<SnapshotResponse<Types>, SendError> {
     let (disk, path) = (Arc::clone(&peer.shared.disk), snapshot.path.clone());
     // The open file stays readable even if a newer snapshot replaces it.
-    let opened = peer.shared.blocking(move || open(&*disk, &path)).await.map_err(|error| disk_failed(&error))?;
-    let (file, size, checksum) = opened.map_err(|error| disk_failed(&error))?;
+    let opened =
+        peer.shared.run_blocking(move || open_snapshot(&*disk, &path)).await.map_err(|error| disk_error(&error))?;
+    let (file, size, checksum) = opened.map_err(|error| disk_error(&error))?;
     let name = peer.server().name;
     tracing::info!(server = %name, index = snapshot.index(), bytes = size, "sending a snapshot");
     let chunk = |offset, data: Vec<u8>| SnapshotChunk {
-        head: peer.shared.head(peer.id),
+        header: peer.shared.request_header(peer.id),
         vote: (&vote).into(),
         last: wire::wire_id(snapshot.meta.last_log_id),
         size,
@@ -58,38 +59,38 @@ pub(super) async fn send(
     loop {
         let length = data.len() as u64;
         let request = encode(&chunk(offset, std::mem::take(&mut data)));
-        let failed = |source: RpcError| PeerError::Rpc { id: peer.id, name: name.clone(), source };
-        let request = request.map_err(|error| SendError::from(failed(error.into()).to_openraft_error()))?;
+        let rpc_error = |source: RpcError| PeerError::Rpc { id: peer.id, name: name.clone(), source };
+        let request = request.map_err(|error| SendError::from(rpc_error(error.into()).to_openraft_error()))?;
         let response: Result<SnapshotChunkResponse, PeerError> =
             peer.request(Method::RaftSnapshot, request, CHUNK_TIMEOUT).await;
         let response = response.map_err(|error| {
             tracing::warn!(error = &error as &dyn std::error::Error, offset, "sending a snapshot was interrupted");
-            to_streaming(&error)
+            to_streaming_error(&error)
         })?;
-        let theirs: Vote = response.vote.into();
-        if theirs > vote {
-            return Ok(SnapshotResponse::new(theirs));
+        let remote_vote: Vote = response.vote.into();
+        if remote_vote > vote {
+            return Ok(SnapshotResponse::new(remote_vote));
         }
         if response.installed {
             tracing::info!(server = %name, index = snapshot.index(), "the snapshot is installed");
             return Ok(SnapshotResponse::new(vote));
         }
-        if let Some(reason) = response.failed {
-            let error = PeerError::Refused { id: peer.id, name: name.clone(), text: reason };
+        if let Some(reason) = response.error {
+            let error = PeerError::Rejected { id: peer.id, name: name.clone(), reason };
             tracing::error!(%error, "a server rejected a snapshot");
             // Wait before openraft retries: the cause is a full disk or corruption.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            return Err(to_streaming(&error));
+            return Err(to_streaming_error(&error));
         }
-        offset = response.want.min(size);
+        offset = response.next_offset.min(size);
         if offset < size {
-            let length = CHUNK.min(usize::try_from(size - offset).unwrap_or(CHUNK));
-            let from = Arc::clone(&file);
-            let read = peer.shared.blocking(move || read(&*from, offset, length)).await;
-            data = read.map_err(|error| disk_failed(&error))?.map_err(|error| disk_failed(&error))?;
+            let length = MAX_CHUNK_BYTES.min(usize::try_from(size - offset).unwrap_or(MAX_CHUNK_BYTES));
+            let source_file = Arc::clone(&file);
+            let result = peer.shared.run_blocking(move || read_chunk(&*source_file, offset, length)).await;
+            data = result.map_err(|error| disk_error(&error))?.map_err(|error| disk_error(&error))?;
             waited = Duration::ZERO;
         } else if waited > INSTALL_TIMEOUT {
-            return Err(to_streaming(&PeerError::TimedOut { id: peer.id, name }));
+            return Err(to_streaming_error(&PeerError::TimedOut { id: peer.id, name }));
         } else if length == 0 {
             let delay = backoff.next_delay();
             tokio::time::sleep(delay).await;
@@ -98,20 +99,20 @@ pub(super) async fn send(
     }
 }
 
-fn to_streaming(error: &PeerError) -> SendError {
+fn to_streaming_error(error: &PeerError) -> SendError {
     error.to_openraft_error().into()
 }
 
 /// Opens the file and returns it with its length and the trailer's checksum, which identifies it.
-fn open(disk: &dyn Disk, path: &std::path::Path) -> io::Result<(Arc<dyn DiskFile>, u64, u32)> {
-    let file = disk.open(path, Open::Read)?;
+fn open_snapshot(disk: &dyn Disk, path: &std::path::Path) -> io::Result<(Arc<dyn DiskFile>, u64, u32)> {
+    let file = disk.open(path, OpenMode::Read)?;
     let size = file.length()?;
     let mut checksum = [0; 4];
     file.read_at(&mut checksum, size.saturating_sub(4))?;
     Ok((file, size, u32::from_le_bytes(checksum)))
 }
 
-fn read(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+fn read_chunk(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut data = vec![0; length];
     let bytes_read = file.read_at(&mut data, offset)?;
     if bytes_read < length {

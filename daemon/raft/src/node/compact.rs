@@ -9,15 +9,15 @@ use nomadd_text::error_chain;
 
 use super::{RaftNode, Running};
 use crate::error::SnapshotError;
-use crate::fsm::Applied;
-use crate::shared::{Core, blocking};
+use crate::fsm::AppliedState;
+use crate::shared::{Core, run_blocking};
 use crate::snapshots::Snapshots;
 use crate::types::log_id;
 
 impl RaftNode {
     /// Writes a snapshot in the background, then lets openraft purge the entries that it covers.
     pub(super) fn compact(&mut self, core: &Arc<Core>) {
-        let appended = core.log.appended();
+        let appended = core.log.appended_bytes();
         let applied = self.shared.published.applied.load_full();
         // A snapshot cannot hold a partial restore, so none is taken until the restore ends.
         if applied.restoring || self.compacting.swap(true, Ordering::SeqCst) {
@@ -26,7 +26,7 @@ impl RaftNode {
         self.appended_at_snapshot = appended;
         // A snapshot that fills the disk would stop the log too, so prefer a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
-        if self.config.disk.free(&self.directory.snapshots).is_ok_and(|free| free < needed) {
+        if self.config.disk.free_bytes(&self.directory.snapshots).is_ok_and(|free| free < needed) {
             tracing::warn!(needed, "skipping a snapshot for lack of disk space; the log is not compacted");
             self.compacting.store(false, Ordering::SeqCst);
             return;
@@ -37,7 +37,7 @@ impl RaftNode {
         let inline = self.config.runtime.pool.is_inline();
         self.config.runtime.tasks.spawn(TaskKind::Background, async move {
             let store = Arc::clone(&snapshots);
-            match blocking(inline, move || snapshots.write(&applied, now)).await {
+            match run_blocking(inline, move || snapshots.write(&applied, now)).await {
                 Ok(Ok(file)) => {
                     tracing::debug!(index = file.index(), bytes = file.size, "snapshot written");
                     notify_snapshot(&core, &store).await;
@@ -55,10 +55,10 @@ impl RaftNode {
     }
 
     /// Writes a snapshot of what is applied now.
-    pub(super) async fn snapshot(&self) -> Result<u64, SnapshotError> {
+    pub(super) async fn write_snapshot(&self) -> Result<u64, SnapshotError> {
         let (snapshots, applied) = (Arc::clone(&self.shared.snapshots), self.shared.published.applied.load_full());
         let now = self.config.runtime.clock.now();
-        let written = self.shared.blocking(move || snapshots.write(&applied, now)).await;
+        let written = self.shared.run_blocking(move || snapshots.write(&applied, now)).await;
         written.map_err(|error| SnapshotError::Start(error.to_string()))?.map(|file| file.index())
     }
 
@@ -69,46 +69,51 @@ impl RaftNode {
         running: Running,
         state: State,
     ) -> (Result<u64, SnapshotError>, Option<Running>) {
-        self.fail("a snapshot is being restored".into());
+        self.mark_unavailable("a snapshot is being restored".into());
         let log = running.core.log.clone();
         self.shut_down_consensus(running).await;
         let before = self.shared.published.applied.load_full();
-        let newest = log.last().max(before.last).map_or(0, |id| id.index);
-        let result = self.replace(&before, newest + 1, state).await;
+        let last_index = log.last().max(before.last_log_id).map_or(0, |id| id.index);
+        let result = self.replace_state(&before, last_index + 1, state).await;
         match self.start(false).await {
             Ok((restarted, _)) => {
                 if result.is_ok() {
                     self.shared.snapshots.keep_only_newest();
-                    restarted.core.log.keep_after(self.shared.snapshots.oldest_index());
+                    restarted.core.log.retain_after(self.shared.snapshots.oldest_index());
                 }
                 (result, Some(restarted))
             }
             Err(error) => {
-                self.fail(error_chain(&error).into());
+                self.mark_unavailable(error_chain(&error).into());
                 (result.and(Err(SnapshotError::Start(error_chain(&error)))), None)
             }
         }
     }
 
-    async fn replace(&self, before: &Applied, entry: u64, mut state: State) -> Result<u64, SnapshotError> {
+    async fn replace_state(
+        &self,
+        before: &AppliedState,
+        raft_index: u64,
+        mut state: State,
+    ) -> Result<u64, SnapshotError> {
         let now = self.config.runtime.clock.now();
-        state.restore_at(entry, &before.state);
+        state.restore_at(raft_index, &before.state);
         let index = state.index();
         let term = self.shared.leadership.borrow().term;
-        let (last, membership) = (Some(log_id(term, entry)), before.membership.clone());
-        let applied = Applied { state: Arc::new(state), last, membership, restoring: false };
+        let (last_log_id, membership) = (Some(log_id(term, raft_index)), before.membership.clone());
+        let applied = AppliedState { state: Arc::new(state), last_log_id, membership, restoring: false };
         let (snapshots, written) = (Arc::clone(&self.shared.snapshots), applied.clone());
-        let written = self.shared.blocking(move || snapshots.write(&written, now)).await;
+        let written = self.shared.run_blocking(move || snapshots.write(&written, now)).await;
         written.map_err(|error| SnapshotError::Start(error.to_string()))??;
         let installed = self.fsm.install(applied).await;
-        installed.map_err(|source| SnapshotError::Io { what: "put the restored state in place", source })?;
+        installed.map_err(|source| SnapshotError::Io { operation: "put the restored state in place", source })?;
         Ok(index)
     }
 }
 
 /// Notifies openraft of a new snapshot, and the log of the entries that it may delete.
 async fn notify_snapshot(core: &Core, snapshots: &Snapshots) {
-    core.log.keep_after(snapshots.oldest_index());
+    core.log.retain_after(snapshots.oldest_index());
     if core.raft.trigger().snapshot().await.is_err() {
         tracing::debug!("Raft stopped before it was notified of a snapshot");
     }

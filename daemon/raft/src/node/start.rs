@@ -16,12 +16,12 @@ use tokio::sync::mpsc;
 use super::{RaftNode, Running};
 use crate::config::Bootstrap;
 use crate::error::OpenError;
-use crate::fsm::{Applied, Subscribers};
-use crate::handle::{Leadership, Recovered};
-use crate::log::{Log, Opened};
-use crate::membership::only_voter;
+use crate::fsm::{AppliedState, Subscribers};
+use crate::handle::{Leadership, RecoveryInfo};
+use crate::log::{Log, LogSummary};
+use crate::membership::is_sole_voter;
 use crate::network::Network;
-use crate::recovery::{self, Origin, Override};
+use crate::recovery::{self, MembershipOverride, OverrideSource};
 use crate::shared::{Consensus, Core};
 use crate::types::{LogId, Membership};
 use crate::wire::RejectReason;
@@ -37,7 +37,7 @@ impl RaftNode {
     pub(super) async fn stop(&self, running: Running) {
         self.shut_down_consensus(running).await;
         self.shared.leadership.send_modify(|leadership| {
-            *leadership = Leadership { leading: false, leader: None, ..leadership.clone() };
+            *leadership = Leadership { is_leader: false, leader: None, ..leadership.clone() };
         });
     }
 
@@ -48,62 +48,65 @@ impl RaftNode {
             tracing::error!("Raft panicked");
         }
         // Wait until openraft's pending applies have finished, so that the next instance does not overlap with them.
-        while running.applying.recv().await.is_some() {}
+        while running.fsm_dropped.recv().await.is_some() {}
         running.writer.close();
     }
 
     /// Opens the log and starts openraft. On return a single voter is the leader. `is_first_start` is false for a
     /// restart within the process.
-    pub(super) async fn start(&mut self, first: bool) -> Result<(Running, Recovered), OpenError> {
+    pub(super) async fn start(&mut self, is_first_start: bool) -> Result<(Running, RecoveryInfo), OpenError> {
         let published = Arc::clone(&self.shared.published);
         let salt = self.config.runtime.seeds.seed() as u32;
-        let before = published.count();
+        let applied_before = published.applied_count();
         let growth_notify = (Arc::clone(&self.shared.growth_notify), self.config.limits.snapshot_bytes.max(1));
         let disk = Arc::clone(&self.config.disk);
         let (log, writer, mut opened) = Log::open(
             disk,
             &self.directory.log,
-            (salt, self.config.limits.segment),
+            (salt, self.config.limits.segment_bytes),
             Arc::clone(&published),
             growth_notify,
             self.config.runtime.pool.is_inline(),
             self.synced.clone(),
         )?;
         self.check_log(&opened)?;
-        if !first {
+        if !is_first_start {
             self.snapshot_missing_entries(&opened).await?;
         }
         self.synced.set(opened.last);
-        log.keep_after(self.shared.snapshots.oldest_index());
-        log.count_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
-        let last = opened.last.max(published.applied.load().last);
-        let known = self.latest_membership(&opened);
-        if let Some((recovered, origin)) = recovery::recover(&*self.config.disk, &self.directory, last, &known)? {
-            opened.memberships = opened.memberships.into_iter().map(|stored| recovered.stored(stored)).collect();
-            if origin == Origin::New {
-                self.recover(&recovered).await?;
+        log.retain_after(self.shared.snapshots.oldest_index());
+        log.count_appended_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
+        let last = opened.last.max(published.applied.load().last_log_id);
+        let known_membership = self.latest_membership(&opened);
+        if let Some((recovery, origin)) =
+            recovery::load_override(&*self.config.disk, &self.directory, last, &known_membership)?
+        {
+            opened.memberships =
+                opened.memberships.into_iter().map(|stored| recovery.apply_to_stored(stored)).collect();
+            if origin == OverrideSource::PeersFile {
+                self.recover(&recovery).await?;
             }
-            log.override_members(recovered);
+            log.override_members(recovery);
         }
         let membership = self.latest_membership(&opened);
-        let fresh = opened.fresh && before == 0;
-        let bootstraps_alone = fresh && self.config.bootstrap == Bootstrap::Alone;
-        if fresh && self.directory.was_member() {
+        let is_fresh = opened.is_new && applied_before == 0;
+        let bootstraps_alone = is_fresh && self.config.bootstrap == Bootstrap::SingleServer;
+        if is_fresh && self.directory.was_member() {
             if bootstraps_alone {
-                return Err(OpenError::Emptied { path: self.directory.path().to_owned() });
+                return Err(OpenError::LogLost { path: self.directory.path().to_owned() });
             }
-            let text = format!(
+            let message = format!(
                 "the log in {} is empty, but this server ({}) was a member of a cluster: its disk was lost; remove \
                  it from the cluster (operator raft remove-peer -peer-id {}), clear the directory, and let it join \
                  as a new server",
                 self.directory.path().display(),
-                self.shared.me.name,
+                self.shared.local.name,
                 self.shared.id
             );
-            self.shared.exclude(RejectReason::Lost, &text);
+            self.shared.exclude(RejectReason::LostLog, &message);
         }
-        let is_only_voter = bootstraps_alone || only_voter(&membership, self.shared.id);
-        let halted = |error: String| match published.halted.get() {
+        let is_only_voter = bootstraps_alone || is_sole_voter(&membership, self.shared.id);
+        let to_open_error = |error: String| match published.halt_reason.get() {
             Some(reason) => OpenError::Halted(Arc::clone(reason)),
             None => OpenError::Start(error),
         };
@@ -112,40 +115,41 @@ impl RaftNode {
             log.commit_all();
         }
         // Replay here, because openraft would use small batches.
-        let end = log.committed();
-        let subscribers = if first { Subscribers::Absent } else { Subscribers::Present };
-        while published.count() < end {
-            let start = published.count();
-            let entries =
-                log.entries(start..end.min(start + REPLAY_BATCH)).map_err(|error| halted(error.to_string()))?;
+        let committed_end = log.committed_count();
+        let subscribers = if is_first_start { Subscribers::Absent } else { Subscribers::Present };
+        while published.applied_count() < committed_end {
+            let start = published.applied_count();
+            let entries = log
+                .entries(start..committed_end.min(start + REPLAY_BATCH))
+                .map_err(|error| to_open_error(error.to_string()))?;
             if entries.is_empty() {
                 return Err(OpenError::Start(format!("log entry {start} is missing")));
             }
-            self.fsm.replay(entries, subscribers).await.map_err(|error| halted(error.to_string()))?;
+            self.fsm.replay(entries, subscribers).await.map_err(|error| to_open_error(error.to_string()))?;
         }
         let config = Arc::new(self.consensus_config(is_only_voter)?);
         let network = Network(Arc::clone(&self.shared));
-        let is_applied_past_log = opened.last < published.applied.load().last;
-        let (drop_guard, applying) = mpsc::channel(1);
-        let built =
+        let is_applied_past_log = opened.last < published.applied.load().last_log_id;
+        let (drop_guard, fsm_dropped) = mpsc::channel(1);
+        let build_result =
             Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.with_drop_guard(drop_guard)).await;
-        let raft = built.map_err(|error| halted(error.to_string()))?;
+        let raft = build_result.map_err(|error| to_open_error(error.to_string()))?;
         if is_applied_past_log {
             // openraft has restarted the log after the snapshot, so older snapshots are no longer usable.
             self.shared.snapshots.keep_only_newest();
-            log.keep_after(self.shared.snapshots.oldest_index());
+            log.retain_after(self.shared.snapshots.oldest_index());
         }
-        raft.runtime_config().elect(self.shared.refusal().is_none());
+        raft.runtime_config().elect(self.shared.exclusion_reason().is_none());
         raft.run();
         if bootstraps_alone {
             let servers = BTreeMap::from([(self.shared.id, self.config.server.clone())]);
-            raft.initialize(servers).await.map_err(|error| halted(error.to_string()))?;
+            raft.initialize(servers).await.map_err(|error| to_open_error(error.to_string()))?;
         } else if is_only_voter {
-            raft.trigger().elect(false).await.map_err(|error| halted(error.to_string()))?;
+            raft.trigger().elect(false).await.map_err(|error| to_open_error(error.to_string()))?;
         }
         if is_only_voter {
             let wait = raft.wait(None);
-            let leads = wait.metrics(
+            let became_leader = wait.metrics(
                 |metrics| {
                     metrics.running_state.is_err()
                         || metrics.state == ServerState::Leader
@@ -153,32 +157,34 @@ impl RaftNode {
                 },
                 "the only voter is the leader",
             );
-            let metrics = wait_with_warnings(leads).await.map_err(|error| halted(error.to_string()))?;
-            metrics.running_state.map_err(|error| halted(error.to_string()))?;
+            let metrics = wait_with_warnings(became_leader).await.map_err(|error| to_open_error(error.to_string()))?;
+            metrics.running_state.map_err(|error| to_open_error(error.to_string()))?;
         }
         let core = Arc::new(Core { raft, log });
         self.appended_at_snapshot = 0;
-        let recovered = Recovered {
+        let recovery = RecoveryInfo {
             index: *published.index.borrow(),
             snapshot_index: self.shared.snapshots.newest().map(|file| file.index()),
-            replayed: published.count() - before,
-            torn: opened.torn,
+            replayed: published.applied_count() - applied_before,
+            torn_bytes: opened.torn_bytes,
         };
         self.shared.core.store(Some(Arc::clone(&core)));
         self.shared.update_election_flag();
         self.publish_leadership(&core);
-        Ok((Running { core, writer, applying }, recovered))
+        Ok((Running { core, writer, fsm_dropped }, recovery))
     }
 
     /// Applies a new `peers.json`: rewrites the snapshot with its membership, then renames the file.
-    async fn recover(&mut self, recovered: &Override) -> Result<(), OpenError> {
-        let before = self.shared.published.applied.load_full();
-        if before.last.is_some() {
-            let applied =
-                Applied { membership: recovered.stored(before.membership.clone()), ..Applied::clone(&before) };
+    async fn recover(&mut self, member_override: &MembershipOverride) -> Result<(), OpenError> {
+        let previous = self.shared.published.applied.load_full();
+        if previous.last_log_id.is_some() {
+            let applied = AppliedState {
+                membership: member_override.apply_to_stored(previous.membership.clone()),
+                ..AppliedState::clone(&previous)
+            };
             let (snapshots, written, now) =
                 (Arc::clone(&self.shared.snapshots), applied.clone(), self.config.runtime.clock.now());
-            let written = self.shared.blocking(move || snapshots.rewrite(&written, now)).await;
+            let written = self.shared.run_blocking(move || snapshots.rewrite(&written, now)).await;
             let start_error = |error: String| OpenError::Start(format!("cannot rewrite the snapshot: {error}"));
             written
                 .map_err(|error| start_error(error.to_string()))?
@@ -187,25 +193,25 @@ impl RaftNode {
         }
         recovery::finish(&*self.config.disk, &self.directory)?;
         tracing::warn!("replaced the Raft membership with the servers in peers.json");
-        self.recovered = true;
+        self.peers_file_applied = true;
         Ok(())
     }
 
     /// The latest membership, from the log or the applied state.
-    fn latest_membership(&self, opened: &Opened) -> Membership {
+    fn latest_membership(&self, opened: &LogSummary) -> Membership {
         let applied = self.shared.published.applied.load();
         let newest = opened.memberships.last().filter(|stored| stored.log_id() >= applied.membership.log_id());
         newest.unwrap_or(&applied.membership).membership().clone()
     }
 
     /// Verifies that the log on disk connects to the applied state and contains everything acknowledged.
-    fn check_log(&self, opened: &Opened) -> Result<(), OpenError> {
+    fn check_log(&self, opened: &LogSummary) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load();
-        if opened.previous.is_some_and(|previous| Some(previous) > applied.last) {
-            return Err(OpenError::Gap {
+        if opened.previous.is_some_and(|previous| Some(previous) > applied.last_log_id) {
+            return Err(OpenError::LogGap {
                 path: self.directory.snapshots.clone(),
-                first: opened.previous.map_or(0, |id| id.index + 1),
-                index: applied.last.map_or(0, |id| id.index),
+                first_log_index: opened.previous.map_or(0, |id| id.index + 1),
+                snapshot_index: applied.last_log_id.map_or(0, |id| id.index),
             });
         }
         let synced = self.synced.get();
@@ -214,7 +220,7 @@ impl RaftNode {
 
     fn lost_entries_error(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        OpenError::Lost { log: self.directory.log.clone(), found: index(found), applied: index(acknowledged) }
+        OpenError::EntriesLost { log: self.directory.log.clone(), found: index(found), applied: index(acknowledged) }
     }
 
     /// Writes a snapshot if the log ends before the applied index. openraft then restarts the log after it.
@@ -222,16 +228,16 @@ impl RaftNode {
     /// This is crash-safe: nothing on disk changes until the snapshot is complete, and afterwards the old log is not
     /// needed. Votes need no repair, because a vote is granted only once it is durable, and a term's entries are
     /// accepted only after its vote is.
-    async fn snapshot_missing_entries(&self, opened: &Opened) -> Result<(), OpenError> {
+    async fn snapshot_missing_entries(&self, opened: &LogSummary) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load_full();
         let newest = self.shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
-        if opened.last >= applied.last || newest >= applied.last {
+        if opened.last >= applied.last_log_id || newest >= applied.last_log_id {
             return Ok(());
         }
-        let is_applied_past_log = opened.last.map_or(0, |id| id.index) < applied.last.map_or(0, |id| id.index);
+        let is_applied_past_log = opened.last.map_or(0, |id| id.index) < applied.last_log_id.map_or(0, |id| id.index);
         // A single voter applies only what its own disk has synced, so these entries were lost.
-        if !is_applied_past_log || only_voter(&self.latest_membership(opened), self.shared.id) {
-            return Err(self.lost_entries_error(opened.last, applied.last));
+        if !is_applied_past_log || is_sole_voter(&self.latest_membership(opened), self.shared.id) {
+            return Err(self.lost_entries_error(opened.last, applied.last_log_id));
         }
         if applied.restoring {
             // The missing restore chunks cannot be requested again without rolling back to the state before them.
@@ -239,9 +245,9 @@ impl RaftNode {
                  the leader";
             return Err(OpenError::Start(reason.to_owned()));
         }
-        let index = applied.last.map_or(0, |id| id.index);
+        let index = applied.last_log_id.map_or(0, |id| id.index);
         let (snapshots, now) = (Arc::clone(&self.shared.snapshots), self.config.runtime.clock.now());
-        let written = self.shared.blocking(move || snapshots.write(&applied, now)).await;
+        let written = self.shared.run_blocking(move || snapshots.write(&applied, now)).await;
         let start_error = |error: String| {
             OpenError::Start(format!("cannot write a snapshot of the applied entries that the log lacks: {error}"))
         };
@@ -275,16 +281,16 @@ impl RaftNode {
 }
 
 /// Waits for a server's first writes without a timeout, logging warnings. A disk failure ends them with an error.
-pub(super) async fn wait_with_warnings<T>(written: impl Future<Output = T>) -> T {
-    let mut written = std::pin::pin!(written);
+pub(super) async fn wait_with_warnings<T>(writes: impl Future<Output = T>) -> T {
+    let mut writes = std::pin::pin!(writes);
     loop {
-        match tokio::time::timeout(WARNING_INTERVAL, written.as_mut()).await {
-            Ok(done) => return done,
+        match tokio::time::timeout(WARNING_INTERVAL, writes.as_mut()).await {
+            Ok(output) => return output,
             Err(_) => tracing::warn!("the disk is slow: still waiting for this server's first log writes"),
         }
     }
 }
 
-fn milliseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

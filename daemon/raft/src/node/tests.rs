@@ -33,7 +33,7 @@ async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
     rmp_serde::encode::write_named(&mut stored, "Teleport").unwrap();
     let payload = openraft::EntryPayload::Normal(Proposal::stored(stored.into()));
     let entry = Entry { log_id: log_id(term, last + 1), payload };
-    log.write(&[Change::Entry(record::entry(&entry).unwrap())]).unwrap();
+    log.write(&[Change::Entry(record::encode_entry(&entry).unwrap())]).unwrap();
     drop(log);
     for _ in 0..2 {
         let text = Raft::open(config()).await.unwrap_err().to_string();
@@ -53,23 +53,23 @@ impl RecordedMetric {
     fn register(names: &MetricNames, key: &Key) -> Arc<Self> {
         Arc::new(Self(names.clone(), key.name().to_owned()))
     }
-    fn note(&self) {
+    fn mark_recorded(&self) {
         self.0.0.lock().unwrap().insert(self.1.clone());
     }
 }
 
 impl CounterFn for RecordedMetric {
     fn increment(&self, _: u64) {
-        self.note();
+        self.mark_recorded();
     }
     fn absolute(&self, _: u64) {
-        self.note();
+        self.mark_recorded();
     }
 }
 
 impl HistogramFn for RecordedMetric {
     fn record(&self, _: f64) {
-        self.note();
+        self.mark_recorded();
     }
 }
 
@@ -106,7 +106,7 @@ async fn writes_and_elections_use_nomads_metric_names() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_begins_however_long_its_disk_takes_for_the_first_writes() {
+async fn startup_waits_for_slow_first_writes_without_a_timeout() {
     let writes = async {
         tokio::time::sleep(Duration::from_secs(60)).await;
         "written"

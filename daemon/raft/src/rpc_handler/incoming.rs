@@ -12,20 +12,20 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::Snapshot;
 use tokio::sync::Mutex;
 
-use crate::disk::{DiskFile, Open};
+use crate::disk::{DiskFile, OpenMode};
 use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, SnapshotFile};
 use crate::space::Size;
 use crate::types::Vote;
-use crate::wire::{Reply, SnapshotChunk, SnapshotChunkResponse, WireId};
+use crate::wire::{Reply, SnapshotChunk, SnapshotChunkResponse, WireLogId};
 
 /// The snapshot being received.
 #[derive(Debug, Default)]
-pub(crate) struct Incoming(Mutex<Option<Transfer>>);
+pub(crate) struct IncomingSnapshot(Mutex<Option<Transfer>>);
 
 #[derive(Debug)]
 struct Transfer {
-    key: (Option<WireId>, u64, u32),
+    key: (Option<WireLogId>, u64, u32),
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     received_bytes: u64,
@@ -47,23 +47,31 @@ pub(super) async fn receive_chunk(
     core: &Arc<Core>,
     wire_request: SnapshotChunk,
 ) -> Reply<SnapshotChunkResponse> {
-    let ours = core.raft.metrics().borrow_watched().vote;
-    let theirs: Vote = wire_request.vote.into();
-    let response = |want| SnapshotChunkResponse { vote: (&ours).into(), want, ..SnapshotChunkResponse::default() };
-    let failed = |reason: String| Reply::Yes(SnapshotChunkResponse { failed: Some(reason), ..response(0) });
-    if theirs < ours {
-        return Reply::Yes(response(0));
+    let local_vote = core.raft.metrics().borrow_watched().vote;
+    let leader_vote: Vote = wire_request.vote.into();
+    let response = |next_offset| SnapshotChunkResponse {
+        vote: (&local_vote).into(),
+        next_offset,
+        ..SnapshotChunkResponse::default()
+    };
+    let failure_reply = |reason: String| Reply::Accepted(SnapshotChunkResponse { error: Some(reason), ..response(0) });
+    if leader_vote < local_vote {
+        return Reply::Accepted(response(0));
     }
-    shared.note_contact(tokio::time::Instant::now());
-    let response = |want| SnapshotChunkResponse { vote: (&theirs).into(), want, ..SnapshotChunkResponse::default() };
+    shared.record_contact(tokio::time::Instant::now());
+    let response = |next_offset| SnapshotChunkResponse {
+        vote: (&leader_vote).into(),
+        next_offset,
+        ..SnapshotChunkResponse::default()
+    };
     if crc32c::crc32c(&wire_request.data.0) != wire_request.crc {
-        return failed("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
+        return failure_reply("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
-    if wire_request.size > shared.limits.restore {
-        let (size, max) = (Size(wire_request.size), Size(shared.limits.restore));
-        return failed(format!("the snapshot is {size}, but this server accepts at most {max}"));
+    if wire_request.size > shared.limits.max_restore_bytes {
+        let (size, max) = (Size(wire_request.size), Size(shared.limits.max_restore_bytes));
+        return failure_reply(format!("the snapshot is {size}, but this server accepts at most {max}"));
     }
-    let mut incoming = shared.incoming.0.lock().await;
+    let mut incoming = shared.incoming_snapshot.0.lock().await;
     let key = (wire_request.last, wire_request.size, wire_request.checksum);
     let is_same_transfer = match incoming.as_ref().filter(|transfer| transfer.key == key) {
         None => false,
@@ -79,13 +87,13 @@ pub(super) async fn receive_chunk(
         if let Some(transfer) = incoming.as_ref()
             && matches!(*transfer.state.lock().await, TransferState::Installing)
         {
-            return failed("another snapshot is being installed there; this one will be sent again".to_owned());
+            return failure_reply("another snapshot is being installed there; this one will be sent again".to_owned());
         }
         *incoming = None;
-        let free = shared.disk.free(shared.snapshots.directory()).unwrap_or(u64::MAX);
-        let needed = wire_request.size.saturating_add(shared.limits.free);
+        let free = shared.disk.free_bytes(shared.snapshots.directory()).unwrap_or(u64::MAX);
+        let needed = wire_request.size.saturating_add(shared.limits.min_free_bytes);
         if free < needed {
-            return failed(format!(
+            return failure_reply(format!(
                 "no space for the snapshot in {}: {} free, {} needed; free some space on that file system, then it is sent again",
                 shared.snapshots.directory().display(),
                 Size(free),
@@ -94,22 +102,25 @@ pub(super) async fn receive_chunk(
         }
         let path = shared.snapshots.directory().join("incoming.tmp");
         let (disk, file_path) = (Arc::clone(&shared.disk), path.clone());
-        match shared.blocking(move || disk.open(&file_path, Open::Create)).await.and_then(|opened| opened) {
+        match shared.run_blocking(move || disk.open(&file_path, OpenMode::Create)).await.and_then(|opened| opened) {
             Ok(file) => *incoming = Some(Transfer { key, path, file, received_bytes: 0, state: Arc::default() }),
-            Err(error) => return failed(format!("the snapshot cannot be written to {}: {error}", path.display())),
+            Err(error) => {
+                return failure_reply(format!("the snapshot cannot be written to {}: {error}", path.display()));
+            }
         }
     }
-    let Some(transfer) = incoming.as_mut() else { return Reply::Yes(response(0)) };
+    let Some(transfer) = incoming.as_mut() else { return Reply::Accepted(response(0)) };
     let data = wire_request.data.0;
     if !data.is_empty()
         && wire_request.offset == transfer.received_bytes
         && transfer.received_bytes + data.len() as u64 <= wire_request.size
     {
         let (file, offset, length) = (Arc::clone(&transfer.file), transfer.received_bytes, data.len() as u64);
-        if let Err(error) = shared.blocking(move || file.write_at(&data, offset)).await.and_then(|written| written) {
+        if let Err(error) = shared.run_blocking(move || file.write_at(&data, offset)).await.and_then(|written| written)
+        {
             let path = transfer.path.display().to_string();
             *incoming = None;
-            return failed(format!("the snapshot cannot be written to {path}: {error}"));
+            return failure_reply(format!("the snapshot cannot be written to {path}: {error}"));
         }
         transfer.received_bytes += length;
     }
@@ -120,7 +131,7 @@ pub(super) async fn receive_chunk(
         let (file, path, size) = (Arc::clone(&transfer.file), transfer.path.clone(), transfer.received_bytes);
         let tasks = shared.runtime.tasks.clone();
         let installing = async move {
-            let result = install(&shared, &core, theirs, file, path, size).await;
+            let result = install(&shared, &core, leader_vote, file, path, size).await;
             if let Err(reason) = &result {
                 tracing::error!(%reason, "cannot install the leader's snapshot");
             }
@@ -132,9 +143,9 @@ pub(super) async fn receive_chunk(
     match &*state {
         TransferState::Receiving | TransferState::Installing => {}
         TransferState::Installed => response.installed = true,
-        TransferState::Failed(reason) => response.failed = Some(reason.clone()),
+        TransferState::Failed(reason) => response.error = Some(reason.clone()),
     }
-    Reply::Yes(response)
+    Reply::Accepted(response)
 }
 
 async fn install(
@@ -145,16 +156,16 @@ async fn install(
     path: PathBuf,
     size: u64,
 ) -> Result<(), String> {
-    let checked = shared.blocking(move || -> Result<_, String> {
+    let verification = shared.run_blocking(move || -> Result<_, String> {
         file.sync().map_err(|error: io::Error| format!("cannot sync it to disk: {error}"))?;
-        snapshots::check(file).map_err(|error| nomadd_text::error_chain(&error))
+        snapshots::verify(file).map_err(|error| nomadd_text::error_chain(&error))
     });
-    let meta = checked.await.map_err(|error| error.to_string())??;
+    let meta = verification.await.map_err(|error| error.to_string())??;
     tracing::info!(index = meta.last_log_id.map_or(0, |id| id.index), bytes = size, "installing the leader's snapshot");
     let snapshot = Snapshot { meta: meta.clone(), snapshot: SnapshotFile { meta, path: path.clone(), size } };
     core.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
     // openraft ignores a snapshot that is older than its state, which leaves the file behind.
     let disk = Arc::clone(&shared.disk);
-    let _adopted_or_removed = shared.blocking(move || disk.remove(&path)).await;
+    let _adopted_or_removed = shared.run_blocking(move || disk.remove(&path)).await;
     Ok(())
 }

@@ -14,20 +14,20 @@ const MAX_STREAMS: usize = 128;
 /// How long an early append waits for its predecessors.
 const REORDER_TIMEOUT: Duration = Duration::from_millis(300);
 
-type Next = Arc<watch::Sender<u64>>;
+type NextSequence = Arc<watch::Sender<u64>>;
 
 /// The next expected sequence number of the most recent streams, by sender and stream.
 #[derive(Debug, Default)]
-pub(crate) struct AppendOrder(Mutex<VecDeque<((u64, u64), Next)>>);
+pub(crate) struct AppendOrder(Mutex<VecDeque<((u64, u64), NextSequence)>>);
 
 /// A guard for one append. Dropping it lets the next one proceed.
 #[derive(Debug)]
-pub(crate) struct Turn {
-    next: Next,
+pub(crate) struct OrderGuard {
+    next: NextSequence,
     sequence: u64,
 }
 
-impl Drop for Turn {
+impl Drop for OrderGuard {
     fn drop(&mut self) {
         self.next.send_modify(|next| *next = (*next).max(self.sequence + 1));
     }
@@ -35,13 +35,13 @@ impl Drop for Turn {
 
 impl AppendOrder {
     /// Waits until the preceding appends of the stream have been submitted.
-    pub(crate) async fn turn(&self, sender: u64, stream: u64, sequence: u64) -> Turn {
+    pub(crate) async fn wait_for_predecessors(&self, sender: u64, stream: u64, sequence: u64) -> OrderGuard {
         let next = {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match streams.iter().rev().find(|(key, _)| *key == (sender, stream)) {
                 Some((_, next)) => Arc::clone(next),
                 None => {
-                    let next = Next::default();
+                    let next = NextSequence::default();
                     if streams.len() == MAX_STREAMS {
                         streams.pop_front();
                     }
@@ -50,10 +50,10 @@ impl AppendOrder {
                 }
             }
         };
-        let mut reached = next.subscribe();
+        let mut receiver = next.subscribe();
         // A lost append delays its successors only until the timeout.
-        let _lost = tokio::time::timeout(REORDER_TIMEOUT, reached.wait_for(|next| *next >= sequence)).await;
-        Turn { next, sequence }
+        let _timed_out = tokio::time::timeout(REORDER_TIMEOUT, receiver.wait_for(|next| *next >= sequence)).await;
+        OrderGuard { next, sequence }
     }
 }
 
@@ -62,18 +62,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn appends_pass_in_their_order_and_a_lost_one_does_not_stop_the_others() {
+    async fn appends_are_reordered_and_a_lost_one_does_not_block_later_ones() {
         let order = AppendOrder::default();
-        let passed = Mutex::new(Vec::new());
-        let pass = async |sequence| {
-            let _turn = order.turn(1, 7, sequence).await;
-            passed.lock().unwrap().push(sequence);
+        let submitted = Mutex::new(Vec::new());
+        let submit = async |sequence| {
+            let _guard = order.wait_for_predecessors(1, 7, sequence).await;
+            submitted.lock().unwrap().push(sequence);
         };
-        tokio::join!(pass(2), pass(1), pass(0), pass(4), async {
-            let _another = order.turn(1, 8, 0).await;
-            passed.lock().unwrap().push(100);
+        tokio::join!(submit(2), submit(1), submit(0), submit(4), async {
+            let _other_stream = order.wait_for_predecessors(1, 8, 0).await;
+            submitted.lock().unwrap().push(100);
         });
-        let passed = passed.into_inner().unwrap();
-        assert_eq!(passed.iter().filter(|sequence| **sequence < 100).copied().collect::<Vec<_>>(), [0, 1, 2, 4]);
+        let submitted = submitted.into_inner().unwrap();
+        assert_eq!(submitted.iter().filter(|sequence| **sequence < 100).copied().collect::<Vec<_>>(), [0, 1, 2, 4]);
     }
 }

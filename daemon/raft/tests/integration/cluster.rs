@@ -16,10 +16,10 @@ use crate::support::{DEADLINE, TempDirectory, has_namespace, open, upsert, wait_
 /// The simulated network: the listeners by address, and the links that are cut.
 #[derive(Debug)]
 pub struct Links {
-    listening: Mutex<BTreeMap<String, Raft>>,
+    listeners: Mutex<BTreeMap<String, Raft>>,
     cut: Mutex<BTreeSet<(String, String)>>,
     handle: tokio::runtime::Handle,
-    pub bulk: AtomicU64,
+    pub bulk_bytes: AtomicU64,
     pub consensus_bytes: AtomicU64,
     /// The bandwidth in bytes per second; 0 for unlimited.
     pub bandwidth: AtomicU64,
@@ -37,10 +37,10 @@ impl Links {
         self.cut.lock().unwrap().clear();
     }
     pub fn listen(&self, address: &str, raft: &Raft) {
-        self.listening.lock().unwrap().insert(address.to_owned(), raft.clone());
+        self.listeners.lock().unwrap().insert(address.to_owned(), raft.clone());
     }
     pub fn close(&self, address: &str) {
-        self.listening.lock().unwrap().remove(address);
+        self.listeners.lock().unwrap().remove(address);
     }
 }
 
@@ -50,7 +50,7 @@ struct LocalPeers {
     address: String,
 }
 impl Peers for LocalPeers {
-    fn to(&self, server: &Server, bulk: bool) -> Arc<dyn Connection> {
+    fn connection(&self, server: &Server, bulk: bool) -> Arc<dyn Connection> {
         Arc::new(Link { links: Arc::clone(&self.links), from: self.address.clone(), to: server.address.clone(), bulk })
     }
 }
@@ -63,30 +63,33 @@ struct Link {
     bulk: bool,
 }
 impl Link {
-    async fn silence(&self) -> RpcError {
+    async fn time_out(&self) -> RpcError {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        RpcError::Silent { address: self.to.clone() }
+        RpcError::Unresponsive { address: self.to.clone() }
     }
 }
 #[async_trait::async_trait]
 impl Connection for Link {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
         assert_eq!(self.bulk, method == Method::RaftSnapshot, "snapshots and nothing else go over the bulk connection");
-        let counter = if self.bulk { &self.links.bulk } else { &self.links.consensus_bytes };
+        let counter = if self.bulk { &self.links.bulk_bytes } else { &self.links.consensus_bytes };
         counter.fetch_add(request.len() as u64, Ordering::Relaxed);
         if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.bandwidth.load(Ordering::Relaxed)) {
             tokio::time::sleep(Duration::from_millis(millis)).await;
         }
         if self.links.is_cut(&self.from, &self.to) {
-            return Err(self.silence().await);
+            return Err(self.time_out().await);
         }
-        let raft = self.links.listening.lock().unwrap().get(&self.to).cloned();
+        let raft = self.links.listeners.lock().unwrap().get(&self.to).cloned();
         let raft = raft.ok_or(RpcError::ConnectionRefused { address: self.to.clone() })?;
-        let answered = self.links.handle.spawn(async move { raft.answer(method, &request).await }).await;
+        let response = self.links.handle.spawn(async move { raft.handle_rpc(method, &request).await }).await;
         if self.links.is_cut(&self.to, &self.from) {
-            return Err(self.silence().await);
+            return Err(self.time_out().await);
         }
-        answered.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "the handler task ended".into() })?
+        response.map_err(|_| RpcError::ConnectionLost {
+            address: self.to.clone(),
+            reason: "the handler task ended".into(),
+        })?
     }
     async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<Updates, RpcError> {
         Err(RpcError::Busy)
@@ -115,37 +118,37 @@ impl Node {
 pub struct Cluster {
     pub links: Arc<Links>,
     pub nodes: Vec<Node>,
-    pub change: fn(&mut Config),
+    pub configure: fn(&mut Config),
     /// The simulation seed. Every single-threaded test is a simulation.
-    pub simulated: Option<u64>,
+    pub simulation_seed: Option<u64>,
 }
 
 impl Cluster {
     /// Starts servers that have not bootstrapped yet.
-    pub async fn waiting(count: usize, change: fn(&mut Config)) -> Self {
+    pub async fn without_bootstrap(count: usize, configure: fn(&mut Config)) -> Self {
         let handle = tokio::runtime::Handle::current();
-        let simulated = (handle.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(0);
+        let simulation_seed = (handle.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(0);
         let links = Links {
-            listening: Mutex::default(),
+            listeners: Mutex::default(),
             cut: Mutex::default(),
             handle,
-            bulk: AtomicU64::new(0),
+            bulk_bytes: AtomicU64::new(0),
             consensus_bytes: AtomicU64::new(0),
             bandwidth: AtomicU64::new(0),
         };
-        let mut cluster = Self { links: Arc::new(links), nodes: Vec::new(), change, simulated };
+        let mut cluster = Self { links: Arc::new(links), nodes: Vec::new(), configure, simulation_seed };
         for number in 0..count {
             cluster.add(&format!("s{number}")).await;
         }
         cluster
     }
     /// Starts servers and bootstraps them as a cluster.
-    pub async fn of(count: usize, change: fn(&mut Config)) -> Self {
-        let cluster = Self::waiting(count, change).await;
-        let list = cluster.list();
+    pub async fn bootstrap(count: usize, configure: fn(&mut Config)) -> Self {
+        let cluster = Self::without_bootstrap(count, configure).await;
+        let members = cluster.members();
         // Bootstrap contacts every server, which can time out on a busy host.
         let started = Instant::now();
-        while let Err(error) = cluster.nodes[0].raft().bootstrap(list.clone()).await {
+        while let Err(error) = cluster.nodes[0].raft().bootstrap(members.clone()).await {
             assert!(started.elapsed() < DEADLINE, "{error}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -156,7 +159,7 @@ impl Cluster {
         .await;
         cluster
     }
-    pub fn list(&self) -> Vec<(ServerId, Server)> {
+    pub fn members(&self) -> Vec<(ServerId, Server)> {
         self.nodes.iter().map(|node| (node.raft().id(), node.server.clone())).collect()
     }
     /// Adds a server that waits to be joined.
@@ -164,71 +167,71 @@ impl Cluster {
         let server = Server { name: format!("{name}.global"), address: format!("{name}:4647") };
         let (directory, faults) = (Arc::new(TempDirectory::new()), Arc::new(Faults::default()));
         self.nodes.push(Node { directory, server, faults, raft: None, starts: 0 });
-        let at = self.nodes.len() - 1;
-        self.start(at).await;
-        at
+        let index = self.nodes.len() - 1;
+        self.start(index).await;
+        index
     }
-    pub fn config(&self, at: usize) -> Config {
-        let node = &self.nodes[at];
-        let (runtime, durability) = match self.simulated {
-            Some(seed) => (Runtime::simulated(seed * 10 + at as u64 + node.starts * 1000), Durability::NoSync),
+    pub fn config(&self, index: usize) -> Config {
+        let node = &self.nodes[index];
+        let (runtime, durability) = match self.simulation_seed {
+            Some(seed) => (Runtime::simulated(seed * 10 + index as u64 + node.starts * 1000), Durability::NoSync),
             None => (Runtime::real(2), Durability::Sync),
         };
         let mut config = Config::new(node.directory.0.clone(), node.server.clone(), durability, runtime);
-        config.limits.free = 0;
+        config.limits.min_free_bytes = 0;
         config.bootstrap = Bootstrap::Wait;
         config.disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk { durability }), Arc::clone(&node.faults)));
         config.peers =
             Some(Arc::new(LocalPeers { links: Arc::clone(&self.links), address: node.server.address.clone() }));
-        (self.change)(&mut config);
+        (self.configure)(&mut config);
         config
     }
     /// Opens a server's data directory and registers it in the network.
-    pub async fn start(&mut self, at: usize) {
-        let (raft, _) = open(self.config(at)).await.unwrap();
-        self.links.listen(&self.nodes[at].server.address, &raft);
-        self.nodes[at].raft = Some(raft);
-        self.nodes[at].starts += 1;
+    pub async fn start(&mut self, index: usize) {
+        let (raft, _) = open(self.config(index)).await.unwrap();
+        self.links.listen(&self.nodes[index].server.address, &raft);
+        self.nodes[index].raft = Some(raft);
+        self.nodes[index].starts += 1;
     }
     /// Kills a server without notifying the others.
-    pub fn kill(&mut self, at: usize) {
-        let address = self.nodes[at].server.address.clone();
+    pub fn kill(&mut self, index: usize) {
+        let address = self.nodes[index].server.address.clone();
         self.links.close(&address);
         for other in 0..self.nodes.len() {
             self.links.cut_one_way(&address, &self.nodes[other].server.address);
         }
-        drop(self.nodes[at].raft.take());
+        drop(self.nodes[index].raft.take());
     }
     /// Starts a killed server again.
-    pub async fn revive(&mut self, at: usize) {
-        if self.simulated.is_some() {
+    pub async fn restart(&mut self, index: usize) {
+        if self.simulation_seed.is_some() {
             // There is no lock to show when the old instance has released the directory. In virtual time all its tasks
             // are done after this sleep.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        self.start(at).await;
-        let address = &self.nodes[at].server.address;
+        self.start(index).await;
+        let address = &self.nodes[index].server.address;
         self.links.cut.lock().unwrap().retain(|(from, _)| from != address);
     }
     /// Shuts a server down gracefully.
-    pub async fn stop(&mut self, at: usize) {
-        let raft = self.nodes[at].raft.take().unwrap();
+    pub async fn stop(&mut self, index: usize) {
+        let raft = self.nodes[index].raft.take().unwrap();
         raft.shutdown().await;
-        self.links.close(&self.nodes[at].server.address);
+        self.links.close(&self.nodes[index].server.address);
     }
     /// Partitions the two sides from each other.
     pub fn partition(&self, side: &[usize]) {
-        for (at, one) in self.nodes.iter().enumerate() {
-            for (other_at, other) in self.nodes.iter().enumerate() {
-                if side.contains(&at) != side.contains(&other_at) {
-                    self.links.cut_one_way(&one.server.address, &other.server.address);
+        for (index, node) in self.nodes.iter().enumerate() {
+            for (other_index, other) in self.nodes.iter().enumerate() {
+                if side.contains(&index) != side.contains(&other_index) {
+                    self.links.cut_one_way(&node.server.address, &other.server.address);
                 }
             }
         }
     }
-    pub fn leading(&self) -> Vec<usize> {
-        let leads = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.leadership().borrow().leading);
-        (0..self.nodes.len()).filter(|at| leads(&self.nodes[*at])).collect()
+    pub fn leaders(&self) -> Vec<usize> {
+        let is_leader = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.leadership().borrow().is_leader);
+        (0..self.nodes.len()).filter(|index| is_leader(&self.nodes[*index])).collect()
     }
     /// Waits for a leader and returns the one with the highest term.
     pub async fn leader(&self) -> usize {
@@ -237,20 +240,20 @@ impl Cluster {
     pub async fn leader_other_than(&self, excluded: Option<usize>) -> usize {
         let mut found = None;
         wait_until("a leader", || {
-            let term = |at: &usize| self.nodes[*at].raft().leadership().borrow().term;
-            found = self.leading().into_iter().filter(|at| Some(*at) != excluded).max_by_key(term);
+            let term = |index: &usize| self.nodes[*index].raft().leadership().borrow().term;
+            found = self.leaders().into_iter().filter(|index| Some(*index) != excluded).max_by_key(term);
             found.is_some()
         })
         .await;
         found.unwrap()
     }
     /// The leader in virtual time: the only server that has applied an entry of the latest term as leader.
-    pub async fn settle(&self) -> usize {
+    pub async fn wait_for_stable_leader(&self) -> usize {
         for _ in 0..10_000 {
             tokio::time::sleep(Duration::from_millis(10)).await;
-            let term = |at: &usize| self.nodes[*at].raft().leadership().borrow().term;
-            let newest = (0..self.nodes.len()).map(|at| term(&at)).max();
-            if let [leader] = self.leading()[..]
+            let term = |index: &usize| self.nodes[*index].raft().leadership().borrow().term;
+            let newest = (0..self.nodes.len()).map(|index| term(&index)).max();
+            if let [leader] = self.leaders()[..]
                 && Some(term(&leader)) == newest
             {
                 return leader;
@@ -264,11 +267,11 @@ impl Cluster {
         loop {
             for node in &self.nodes {
                 let Some(raft) = &node.raft else { continue };
-                if !raft.leadership().borrow().leading {
+                if !raft.leadership().borrow().is_leader {
                     continue;
                 }
-                let proposed = tokio::time::timeout(timeout, raft.propose(upsert(name))).await;
-                match proposed {
+                let result = tokio::time::timeout(timeout, raft.propose(upsert(name))).await;
+                match result {
                     Ok(Ok(_)) => return started.elapsed(),
                     Ok(Err(
                         ProposeError::NotLeader { .. } | ProposeError::Uncertain | ProposeError::Storage { .. },

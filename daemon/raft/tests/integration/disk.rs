@@ -26,7 +26,7 @@ async fn propose_until_accepted(raft: &Raft, name: &str) {
 }
 
 #[tokio::test]
-async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is_lost() {
+async fn failed_sync_replaces_the_segment_and_loses_no_acknowledged_write() {
     let directory = TempDirectory::new();
     let (config, faults) = faulty_config(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
@@ -36,16 +36,17 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
         faults.fail_sync.store(true, Ordering::SeqCst);
         let error = raft.propose(upsert(&format!("during-{round}"))).await.unwrap_err();
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
-        let again = raft.propose(upsert("refused")).await.unwrap_err();
-        assert!(again.to_string().contains("reads continue"), "{again}");
+        let second_error = raft.propose(upsert("refused")).await.unwrap_err();
+        assert!(second_error.to_string().contains("reads continue"), "{second_error}");
         assert!(has_namespace(&raft, &format!("before-{round}")), "reads continue");
-        let says_why = || raft.out().is_some_and(|reason| reason.starts_with("its log cannot be used: "));
-        wait_until("the server reports why it is unavailable", says_why).await;
+        let reports_reason =
+            || raft.unavailable_reason().is_some_and(|reason| reason.starts_with("its log cannot be used: "));
+        wait_until("the server reports why it is unavailable", reports_reason).await;
         faults.fail_sync.store(false, Ordering::SeqCst);
         propose_until_accepted(&raft, &format!("after-{round}")).await;
         assert_ne!(std::fs::metadata(directory.newest("log")).unwrap().ino(), inode, "the segment file was replaced");
-        wait_until("the server is the leader again", || raft.leads()).await;
-        assert_eq!(raft.out(), None);
+        wait_until("the server is the leader again", || raft.is_leader()).await;
+        assert_eq!(raft.unavailable_reason(), None);
     }
     wait_until("all restarts are counted", || raft.stats().restarts >= 5).await;
     raft.shutdown().await;
@@ -57,7 +58,7 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
 }
 
 #[tokio::test]
-async fn a_write_that_fails_is_answered_and_the_log_goes_on_when_it_can() {
+async fn failed_write_returns_an_error_and_the_log_recovers() {
     let directory = TempDirectory::new();
     let (config, faults) = faulty_config(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
@@ -72,7 +73,7 @@ async fn a_write_that_fails_is_answered_and_the_log_goes_on_when_it_can() {
 }
 
 #[tokio::test]
-async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
+async fn failed_restore_is_not_used_after_a_restart() {
     let directory = TempDirectory::new();
     let (config, faults) = faulty_config(&directory);
     let (raft, _) = open(config.clone()).await.unwrap();
@@ -93,11 +94,11 @@ async fn a_restore_that_failed_is_not_what_the_next_start_begins_from() {
 async fn low_disk_space_rejects_writes_until_space_is_freed() {
     let directory = TempDirectory::new();
     let (mut config, faults) = faulty_config(&directory);
-    config.limits.free = 256 << 20;
-    faults.free.store(u64::MAX - 1, Ordering::SeqCst);
+    config.limits.min_free_bytes = 256 << 20;
+    faults.free_bytes.store(u64::MAX - 1, Ordering::SeqCst);
     let (raft, _) = open(config).await.unwrap();
     raft.propose(upsert("before")).await.unwrap();
-    faults.free.store(255 << 20, Ordering::SeqCst);
+    faults.free_bytes.store(255 << 20, Ordering::SeqCst);
     let deadline = Instant::now() + crate::support::DEADLINE;
     let error = loop {
         // The free space is cached for 50 ms.
@@ -116,24 +117,24 @@ async fn low_disk_space_rejects_writes_until_space_is_freed() {
         "{text}"
     );
     assert!(has_namespace(&raft, "before"));
-    faults.free.store(256 << 20, Ordering::SeqCst);
+    faults.free_bytes.store(256 << 20, Ordering::SeqCst);
     raft.propose(upsert("after")).await.unwrap();
     assert!(raft.stats().restarts == 0, "Raft was not restarted");
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn upkeep_writes_need_less_free_space() {
+async fn essential_writes_need_less_free_space() {
     let directory = TempDirectory::new();
     let (mut config, faults) = faulty_config(&directory);
-    config.limits.free = 256 << 20;
+    config.limits.min_free_bytes = 256 << 20;
     let (raft, _) = open(config).await.unwrap();
     let status_update = || Command::NodeStatus(NodeStatusSet::default());
-    faults.free.store(32 << 20, Ordering::SeqCst);
+    faults.free_bytes.store(32 << 20, Ordering::SeqCst);
     // The free space is cached for 50 ms.
     while raft.propose(upsert("wanted")).await.is_ok() {}
     raft.propose(status_update()).await.unwrap();
-    faults.free.store((32 << 20) - 1, Ordering::SeqCst);
+    faults.free_bytes.store((32 << 20) - 1, Ordering::SeqCst);
     let error = raft.propose(status_update()).await.unwrap_err();
     assert!(matches!(error, ProposeError::DiskFull { .. }), "{error}");
     raft.shutdown().await;
@@ -160,12 +161,12 @@ impl SmallFileSystem {
 }
 impl Drop for SmallFileSystem {
     fn drop(&mut self) {
-        let _gone = Process::new("umount").arg(self.path()).output();
+        let _best_effort = Process::new("umount").arg(self.path()).output();
     }
 }
 
 #[tokio::test]
-async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_not() {
+async fn full_file_system_loses_no_write_and_recovers_when_space_is_freed() {
     let Some(file_system) = SmallFileSystem::mount() else { return };
     let data = file_system.path().join("raft");
     let (mut raft, _) = open(config_at(&data)).await.unwrap();

@@ -4,10 +4,10 @@
 
 mod chaos;
 mod cluster;
+mod crash;
 mod disk;
-mod killer;
-mod servers;
-mod several;
+mod membership;
+mod replication;
 mod simulated;
 mod snapshots;
 mod support;
@@ -21,19 +21,19 @@ use nomadd_state::{Command, CommandSet, CommandSetRaise, Rehearsal, Table, Watch
 use support::{TempDirectory, config, faulty_config, has_namespace, open, upsert};
 
 #[tokio::test]
-async fn what_is_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_writes_survive_a_restart() {
     let directory = TempDirectory::new();
     let (raft, recovered) = open(config(&directory)).await.unwrap();
-    assert_eq!((recovered.snapshot_index, recovered.torn), (None, 0));
+    assert_eq!((recovered.snapshot_index, recovered.torn_bytes), (None, 0));
     let id = raft.id();
-    assert!(raft.leadership().borrow().leading);
+    assert!(raft.leadership().borrow().is_leader);
     let first = raft.propose(upsert("first")).await.unwrap();
     assert!(has_namespace(&raft, "first"));
-    let many = join_all((0..100).map(|n| raft.propose(upsert(&format!("many-{n}"))))).await;
-    let indexes: Vec<u64> = many.into_iter().map(|one| one.unwrap().index).collect();
+    let results = join_all((0..100).map(|n| raft.propose(upsert(&format!("many-{n}"))))).await;
+    let indexes: Vec<u64> = results.into_iter().map(|result| result.unwrap().index).collect();
     assert_eq!(indexes, (first.index + 1..=first.index + 100).collect::<Vec<_>>());
     assert_eq!(raft.read_barrier().await.unwrap(), first.index + 100);
-    assert_eq!(raft.wait_for(first.index + 100).await.index(), first.index + 100);
+    assert_eq!(raft.wait_for_index(first.index + 100).await.index(), first.index + 100);
     let stats = raft.stats();
     assert_eq!((stats.role, stats.num_peers, stats.fsm_pending), (Role::Leader, 0, 0));
     assert_eq!((stats.applied_index, stats.commit_index), (first.index + 100, first.index + 100));
@@ -60,7 +60,7 @@ async fn locked_or_incompatible_directory_is_rejected() {
     raft.shutdown().await;
     std::fs::write(directory.0.join("version.json"), r#"{"format":9}"#).unwrap();
     let error = open(config(&directory)).await.unwrap_err();
-    assert!(matches!(error, OpenError::Version { found: 9, known: 1, .. }), "{error}");
+    assert!(matches!(error, OpenError::UnsupportedFormat { found: 9, supported: 1, .. }), "{error}");
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn dropping_the_last_handle_unlocks_the_directory() {
 }
 
 #[tokio::test]
-async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
+async fn watchers_wake_only_after_the_change_is_readable() {
     let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     let watcher = raft.watch([WatchKey::Table(Table::Namespaces)]);
@@ -84,15 +84,18 @@ async fn a_change_wakes_its_watchers_and_only_after_it_can_be_read() {
         assert!(has_namespace(&raft, "seen"));
     });
     proposed.unwrap();
-    assert!(tokio::time::timeout(Duration::from_millis(20), other.changed()).await.is_err(), "the nodes table did not change");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(20), other.changed()).await.is_err(),
+        "the nodes table did not change"
+    );
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_command_that_is_too_large_is_refused_and_changes_nothing() {
+async fn oversized_command_is_rejected_and_changes_nothing() {
     let directory = TempDirectory::new();
     let mut config = config(&directory);
-    config.limits.entry = 10_000;
+    config.limits.max_entry_bytes = 10_000;
     let (raft, _) = open(config).await.unwrap();
     let before = raft.applied_index();
     let error = raft.propose(upsert(&"x".repeat(20_000))).await.unwrap_err();
@@ -105,31 +108,32 @@ async fn a_command_that_is_too_large_is_refused_and_changes_nothing() {
 async fn writes_beyond_the_queue_limit_fail_as_busy() {
     let directory = TempDirectory::new();
     let (mut config, faults) = faulty_config(&directory);
-    config.limits.waiting = 2048;
+    config.limits.max_in_flight_bytes = 2048;
     config.limits.queue_timeout = Duration::from_millis(20);
     let (raft, _) = open(config).await.unwrap();
-    let hold = |faults: std::sync::Arc<Faults>,
-                (held, free): (tokio::sync::oneshot::Sender<()>, std::sync::mpsc::Receiver<()>)| {
-        std::thread::spawn(move || {
-            let _gate = faults.gate.write();
-            held.send(()).unwrap();
-            let _told = free.recv();
-        })
-    };
-    let (held, is_held) = tokio::sync::oneshot::channel();
-    let (free, wait) = std::sync::mpsc::channel();
-    let holder = hold(faults, (held, wait));
-    is_held.await.unwrap();
+    let block_disk =
+        |faults: std::sync::Arc<Faults>,
+         (blocked_tx, release): (tokio::sync::oneshot::Sender<()>, std::sync::mpsc::Receiver<()>)| {
+            std::thread::spawn(move || {
+                let _gate = faults.sync_gate.write();
+                blocked_tx.send(()).unwrap();
+                let _released = release.recv();
+            })
+        };
+    let (blocked_tx, blocked_rx) = tokio::sync::oneshot::channel();
+    let (release, release_rx) = std::sync::mpsc::channel();
+    let holder = block_disk(faults, (blocked_tx, release_rx));
+    blocked_rx.await.unwrap();
     let writes: Vec<_> = (0..2).map(|n| raft.propose(upsert(&format!("waits-{n}")))).collect();
-    let refused = async {
-        let mut refusals = 0;
-        while refusals == 0 {
-            refusals += u32::from(matches!(raft.propose(upsert("late")).await, Err(ProposeError::Busy)));
+    let until_busy = async {
+        let mut rejections = 0;
+        while rejections == 0 {
+            rejections += u32::from(matches!(raft.propose(upsert("late")).await, Err(ProposeError::Busy)));
         }
-        free.send(()).unwrap();
+        release.send(()).unwrap();
     };
-    let (answers, ()) = tokio::join!(join_all(writes), refused);
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+    let (responses, ()) = tokio::join!(join_all(writes), until_busy);
+    assert!(responses.iter().all(Result::is_ok), "{responses:?}");
     holder.join().unwrap();
     raft.shutdown().await;
 }
@@ -137,25 +141,25 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
 #[tokio::test]
 async fn newer_command_set_is_gated_and_halts_an_older_release() {
     let directory = TempDirectory::new();
-    let next = || nomadd_raft::Config { commands: CommandSet::NEXT, ..config(&directory) };
-    let note = || Command::Rehearsal(Rehearsal { note: "n".into() });
+    let next_release_config = || nomadd_raft::Config { command_set: CommandSet::NEXT, ..config(&directory) };
+    let rehearsal = || Command::Rehearsal(Rehearsal { note: "n".into() });
     let raise = || Command::CommandSetRaise(CommandSetRaise { set: CommandSet::NEXT.number() });
     let (raft, _) = open(config(&directory)).await.unwrap();
-    for command in [note(), raise(), Command::Batch(vec![Command::Noop, note()])] {
+    for command in [rehearsal(), raise(), Command::Batch(vec![Command::Noop, rehearsal()])] {
         let error = raft.propose(command).await.unwrap_err();
         assert!(matches!(error, ProposeError::CommandSetNotEnabled { needed: CommandSet::NEXT, .. }), "{error}");
     }
     raft.shutdown().await;
 
-    let (raft, _) = open(next()).await.unwrap();
-    let error = raft.propose(note()).await.unwrap_err();
+    let (raft, _) = open(next_release_config()).await.unwrap();
+    let error = raft.propose(rehearsal()).await.unwrap_err();
     assert!(
-        matches!(error, ProposeError::CommandSetNotEnabled { used: CommandSet::FIRST, .. }),
+        matches!(error, ProposeError::CommandSetNotEnabled { enabled: CommandSet::FIRST, .. }),
         "rejected while other servers may run an older release"
     );
     let mut before = Vec::new();
     raft.propose(raise()).await.unwrap();
-    raft.propose(note()).await.unwrap();
+    raft.propose(rehearsal()).await.unwrap();
     assert_eq!((raft.state().rehearsal().as_str(), raft.state().command_set()), ("n", CommandSet::NEXT));
     let file = directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&file).unwrap()).await.unwrap();
@@ -164,13 +168,13 @@ async fn newer_command_set_is_gated_and_halts_an_older_release() {
 
     let text = open(config(&directory)).await.unwrap_err().to_string();
     assert!(text.contains("needs command set 3 of a newer release, and this one knows sets up to 2"), "{text}");
-    let (raft, _) = open(next()).await.unwrap();
+    let (raft, _) = open(next_release_config()).await.unwrap();
     assert_eq!(raft.state().rehearsal().as_str(), "n", "nothing was skipped or lost");
     raft.shutdown().await;
 
     let other = TempDirectory::new();
     let (raft, _) = open(config(&other)).await.unwrap();
     let error = raft.snapshot_restore(std::io::Cursor::new(before)).await.unwrap_err();
-    assert!(matches!(error, nomadd_raft::SnapshotError::Newer { .. }), "{error}");
+    assert!(matches!(error, nomadd_raft::SnapshotError::UnsupportedCommandSet { .. }), "{error}");
     raft.shutdown().await;
 }

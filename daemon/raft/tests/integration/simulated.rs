@@ -11,39 +11,39 @@ use crate::cluster::Cluster;
 use crate::support::{has_namespace, upsert, upsert_with_description, wait_until};
 
 /// A single-threaded runtime whose time advances only when all tasks are idle.
-fn virtual_time() -> tokio::runtime::Runtime {
+fn virtual_time_runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap()
 }
 
 /// A bootstrapped cluster of three servers.
 async fn three_servers(seed: u64) -> Cluster {
-    let mut cluster = Cluster::waiting(0, |_| {}).await;
-    cluster.simulated = Some(seed);
+    let mut cluster = Cluster::without_bootstrap(0, |_| {}).await;
+    cluster.simulation_seed = Some(seed);
     for name in ["s0", "s1", "s2"] {
         cluster.add(name).await;
     }
-    cluster.nodes[0].raft().bootstrap(cluster.list()).await.unwrap();
+    cluster.nodes[0].raft().bootstrap(cluster.members()).await.unwrap();
     cluster
 }
 
 /// Runs three servers on a lossy network and returns the history.
 fn history(seed: u64) -> Vec<String> {
-    virtual_time().block_on(async {
+    virtual_time_runtime().block_on(async {
         let started = tokio::time::Instant::now();
         let mut events = Vec::new();
         let cluster = three_servers(seed).await;
         for round in 0..6 {
-            let leader = cluster.settle().await;
+            let leader = cluster.wait_for_stable_leader().await;
             let raft = cluster.nodes[leader].raft();
             let committed = raft.propose(upsert(&format!("n{round}"))).await.unwrap();
             let term = raft.leadership().borrow().term;
-            let at = started.elapsed().as_millis();
-            events.push(format!("{at} ms: s{leader} leads term {term}, wrote index {}", committed.index));
+            let elapsed_ms = started.elapsed().as_millis();
+            events.push(format!("{elapsed_ms} ms: s{leader} leads term {term}, wrote index {}", committed.index));
             cluster.partition(&[leader]);
             tokio::time::sleep(Duration::from_secs(2)).await;
             cluster.links.heal();
         }
-        let leader = cluster.settle().await;
+        let leader = cluster.wait_for_stable_leader().await;
         cluster.nodes[leader].raft().propose(upsert("last")).await.unwrap();
         tokio::time::sleep(Duration::from_secs(2)).await;
         for node in &cluster.nodes {
@@ -58,7 +58,7 @@ fn history(seed: u64) -> Vec<String> {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_history_and_another_seed_another() {
+fn history_is_determined_by_the_seed() {
     let first = history(1);
     assert_eq!(first, history(1));
     assert!(first.len() == 9 && (2..6).any(|seed| history(seed) != first), "{first:#?}");
@@ -66,9 +66,9 @@ fn the_same_seed_gives_the_same_history_and_another_seed_another() {
 
 #[test]
 fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
-    virtual_time().block_on(async {
+    virtual_time_runtime().block_on(async {
         let cluster = three_servers(1).await;
-        let leader = cluster.settle().await;
+        let leader = cluster.wait_for_stable_leader().await;
         let term = cluster.nodes[leader].raft().leadership().borrow().term;
         cluster.partition(&[(leader + 1) % 3]);
         for number in 0..10 {
@@ -80,25 +80,29 @@ fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
         cluster.wait_applied_everywhere("n9").await;
         tokio::time::sleep(Duration::from_secs(20)).await;
         for node in &cluster.nodes {
-            let now = node.raft().leadership().borrow().clone();
-            assert_eq!((now.term, now.leader), (term, Some(cluster.nodes[leader].raft().id())), "no election happened");
+            let current = node.raft().leadership().borrow().clone();
+            assert_eq!(
+                (current.term, current.leader),
+                (term, Some(cluster.nodes[leader].raft().id())),
+                "no election happened"
+            );
         }
     });
 }
 
 #[test]
-fn a_server_that_is_back_at_once_at_another_address_is_not_taken_for_its_own_copy() {
-    virtual_time().block_on(async {
+fn quick_restart_at_another_address_is_not_mistaken_for_a_duplicate() {
+    virtual_time_runtime().block_on(async {
         let mut cluster = three_servers(9).await;
-        let moved = (cluster.settle().await + 1) % 3;
+        let moved = (cluster.wait_for_stable_leader().await + 1) % 3;
         cluster.stop(moved).await;
         cluster.nodes[moved].server.address = "s9:4647".into();
         cluster.start(moved).await;
         // The leader still uses its old address, so it keeps requesting votes.
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert_eq!(cluster.nodes[moved].raft().refused(), None);
-        let (id, server) = cluster.list()[moved].clone();
-        let leader = cluster.settle().await;
+        assert_eq!(cluster.nodes[moved].raft().exclusion_reason(), None);
+        let (id, server) = cluster.members()[moved].clone();
+        let leader = cluster.wait_for_stable_leader().await;
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
         cluster.write("there").await;
         cluster.wait_applied_everywhere("there").await;
@@ -109,24 +113,24 @@ fn a_server_that_is_back_at_once_at_another_address_is_not_taken_for_its_own_cop
 async fn check_leadership_changes(raft: &Raft) {
     let mut leadership = raft.leadership();
     while leadership.changed().await.is_ok() {
-        let now = leadership.borrow_and_update().clone();
+        let current = leadership.borrow_and_update().clone();
         let applied = raft.stats().last_log_term;
-        assert!(!now.leading || applied >= now.term, "{now:?} with entries up to term {applied}");
+        assert!(!current.is_leader || applied >= current.term, "{current:?} with entries up to term {applied}");
     }
 }
 
 #[test]
 fn reported_leader_has_applied_an_entry_of_its_term() {
-    virtual_time().block_on(async {
+    virtual_time_runtime().block_on(async {
         let cluster = three_servers(2).await;
         let elections = async {
             for _ in 0..6 {
-                cluster.partition(&[cluster.settle().await]);
+                cluster.partition(&[cluster.wait_for_stable_leader().await]);
                 tokio::time::sleep(Duration::from_secs(2)).await;
                 cluster.links.heal();
             }
         };
-        let [first, second, third] = [0, 1, 2].map(|at| check_leadership_changes(cluster.nodes[at].raft()));
+        let [first, second, third] = [0, 1, 2].map(|index| check_leadership_changes(cluster.nodes[index].raft()));
         tokio::select! {
             () = elections => {}
             _ = async { tokio::join!(first, second, third) } => panic!("a server stopped"),
@@ -135,13 +139,13 @@ fn reported_leader_has_applied_an_entry_of_its_term() {
 }
 
 #[test]
-fn a_single_server_runs_inline_and_keeps_everything() {
+fn single_server_runs_inline_and_persists_all_writes() {
     let directory = crate::support::TempDirectory::new();
-    virtual_time().block_on(async {
+    virtual_time_runtime().block_on(async {
         let config = || {
             let server = nomadd_raft::Server { name: "one.global".into(), address: "one:4647".into() };
             let mut config = Config::new(directory.0.clone(), server, Durability::Sync, Runtime::simulated(3));
-            config.limits.free = 0;
+            config.limits.min_free_bytes = 0;
             config
         };
         let (raft, _) = Raft::open(config()).await.unwrap();
@@ -161,83 +165,85 @@ fn a_single_server_runs_inline_and_keeps_everything() {
 
 /// Three servers, with a follower that catches up while its disk fails. It still applies the entries, because a quorum
 /// has them.
-async fn applied_and_not_written(seed: u64) -> (Cluster, usize) {
+async fn cluster_with_unpersisted_follower(seed: u64) -> (Cluster, usize) {
     let cluster = three_servers(seed).await;
-    let away = (cluster.settle().await + 1) % 3;
+    let follower = (cluster.wait_for_stable_leader().await + 1) % 3;
     cluster.write("before").await;
     cluster.wait_applied_everywhere("before").await;
-    cluster.partition(&[away]);
+    cluster.partition(&[follower]);
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
     }
-    cluster.nodes[away].faults.fail_write.store(true, Ordering::SeqCst);
+    cluster.nodes[follower].faults.fail_write.store(true, Ordering::SeqCst);
     cluster.links.heal();
-    wait_until("the follower applies entries that it could not persist", || has_namespace(cluster.nodes[away].raft(), "n19"))
-        .await;
-    wait_until("the follower detects the disk failure", || {
-        let refused = cluster.nodes[away].raft().stats().role == nomadd_raft::Role::Stopped;
-        refused && cluster.nodes[away].raft().stats().restarts == 0
+    wait_until("the follower applies entries that it could not persist", || {
+        has_namespace(cluster.nodes[follower].raft(), "n19")
     })
     .await;
-    (cluster, away)
+    wait_until("the follower detects the disk failure", || {
+        let is_stopped = cluster.nodes[follower].raft().stats().role == nomadd_raft::Role::Stopped;
+        is_stopped && cluster.nodes[follower].raft().stats().restarts == 0
+    })
+    .await;
+    (cluster, follower)
 }
 
 #[test]
-fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running_process() {
+fn follower_that_applied_past_its_failed_disk_recovers_without_a_restart() {
     for seed in 1..6 {
-        virtual_time().block_on(async {
-            let (mut cluster, away) = applied_and_not_written(seed).await;
+        virtual_time_runtime().block_on(async {
+            let (mut cluster, follower) = cluster_with_unpersisted_follower(seed).await;
             let (faults, directory) =
-                (Arc::clone(&cluster.nodes[away].faults), Arc::clone(&cluster.nodes[away].directory));
+                (Arc::clone(&cluster.nodes[follower].faults), Arc::clone(&cluster.nodes[follower].directory));
             // The log can be opened again, but a snapshot cannot be written yet.
-            let (snapshots, aside) = (directory.0.join("snapshots"), directory.0.join("aside"));
-            std::fs::rename(&snapshots, &aside).unwrap();
+            let (snapshots, moved_path) = (directory.0.join("snapshots"), directory.0.join("aside"));
+            std::fs::rename(&snapshots, &moved_path).unwrap();
             faults.fail_write.store(false, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_secs(10)).await;
-            assert_eq!(cluster.nodes[away].raft().stats().restarts, 0);
-            let error = cluster.nodes[away].raft().propose(upsert("refused")).await.unwrap_err().to_string();
+            assert_eq!(cluster.nodes[follower].raft().stats().restarts, 0);
+            let error = cluster.nodes[follower].raft().propose(upsert("refused")).await.unwrap_err().to_string();
             assert!(error.contains("cannot write a snapshot of the applied entries"), "{error}");
-            std::fs::rename(&aside, &snapshots).unwrap();
+            std::fs::rename(&moved_path, &snapshots).unwrap();
             cluster.write("after").await;
             cluster.wait_applied_everywhere("after").await;
-            let stats = cluster.nodes[away].raft().stats();
+            let stats = cluster.nodes[follower].raft().stats();
             assert!(stats.restarts == 1 && stats.last_snapshot_index > 20, "{stats:?}");
-            assert_eq!(cluster.nodes[away].raft().refused(), None);
+            assert_eq!(cluster.nodes[follower].raft().exclusion_reason(), None);
             assert_eq!(directory.count("snapshots"), 1, "the log does not connect to older snapshots");
             // Everything is on its disk, so the cluster can lose another server.
-            let other = (away + 1) % 3;
+            let other = (follower + 1) % 3;
             cluster.kill(other);
-            cluster.kill(away);
-            cluster.revive(away).await;
+            cluster.kill(follower);
+            cluster.restart(follower).await;
             cluster.write("last").await;
             cluster.wait_applied_everywhere("last").await;
-            assert!((0..20).all(|number| has_namespace(cluster.nodes[away].raft(), &format!("n{number}"))));
-            assert_eq!(cluster.nodes[away].raft().refused(), None);
+            assert!((0..20).all(|number| has_namespace(cluster.nodes[follower].raft(), &format!("n{number}"))));
+            assert_eq!(cluster.nodes[follower].raft().exclusion_reason(), None);
         });
     }
 }
 
 #[test]
 fn restart_during_a_disk_failure_recovers_from_disk() {
-    virtual_time().block_on(async {
-        let (mut cluster, away) = applied_and_not_written(7).await;
-        cluster.kill(away);
-        cluster.nodes[away].faults.fail_write.store(false, Ordering::SeqCst);
-        cluster.revive(away).await;
+    virtual_time_runtime().block_on(async {
+        let (mut cluster, follower) = cluster_with_unpersisted_follower(7).await;
+        cluster.kill(follower);
+        cluster.nodes[follower].faults.fail_write.store(false, Ordering::SeqCst);
+        cluster.restart(follower).await;
         // It lost nothing that it had synced, so it remains a member.
-        assert_eq!(cluster.nodes[away].raft().refused(), None);
+        assert_eq!(cluster.nodes[follower].raft().exclusion_reason(), None);
         cluster.write("after").await;
         cluster.wait_applied_everywhere("after").await;
-        assert!(has_namespace(cluster.nodes[away].raft(), "before"));
-        assert!((0..20).all(|number| has_namespace(cluster.nodes[away].raft(), &format!("n{number}"))));
+        assert!(has_namespace(cluster.nodes[follower].raft(), "before"));
+        assert!((0..20).all(|number| has_namespace(cluster.nodes[follower].raft(), &format!("n{number}"))));
     });
 }
 
 #[test]
-fn follower_that_lost_synced_entries_stays_out_with_an_error() {
-    virtual_time().block_on(async {
+fn follower_that_lost_synced_entries_stays_stopped_with_an_error() {
+    virtual_time_runtime().block_on(async {
         let cluster = three_servers(8).await;
-        let follower = (cluster.settle().await + 1) % 3;
+        let follower = (cluster.wait_for_stable_leader().await + 1) % 3;
         cluster.write("first").await;
         cluster.wait_applied_everywhere("first").await;
         let log = cluster.nodes[follower].directory.newest("log");
@@ -263,13 +269,13 @@ fn follower_that_lost_synced_entries_stays_out_with_an_error() {
 
 #[test]
 fn idle_server_snapshots_before_the_interval() {
-    virtual_time().block_on(async {
-        let mut cluster = Cluster::waiting(0, |config| config.limits.snapshot_threshold = 20).await;
-        cluster.simulated = Some(1);
+    virtual_time_runtime().block_on(async {
+        let mut cluster = Cluster::without_bootstrap(0, |config| config.limits.snapshot_threshold = 20).await;
+        cluster.simulation_seed = Some(1);
         cluster.add("s0").await;
         let raft = cluster.nodes[0].raft();
-        raft.bootstrap(cluster.list()).await.unwrap();
-        cluster.settle().await;
+        raft.bootstrap(cluster.members()).await.unwrap();
+        cluster.wait_for_stable_leader().await;
         for number in 0..30 {
             cluster.write(&format!("n{number}")).await;
         }
@@ -281,16 +287,16 @@ fn idle_server_snapshots_before_the_interval() {
 
 #[test]
 fn idle_server_snapshots_large_entries_even_from_a_previous_run() {
-    virtual_time().block_on(async {
-        let mut cluster = Cluster::waiting(0, |config| {
+    virtual_time_runtime().block_on(async {
+        let mut cluster = Cluster::without_bootstrap(0, |config| {
             config.limits.snapshot_threshold = u64::MAX;
             config.limits.snapshot_bytes = 20_000;
         })
         .await;
-        cluster.simulated = Some(1);
+        cluster.simulation_seed = Some(1);
         cluster.add("s0").await;
-        cluster.nodes[0].raft().bootstrap(cluster.list()).await.unwrap();
-        cluster.settle().await;
+        cluster.nodes[0].raft().bootstrap(cluster.members()).await.unwrap();
+        cluster.wait_for_stable_leader().await;
         let large: String = (0..3000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         cluster.nodes[0].raft().propose(upsert_with_description("first", &large)).await.unwrap();
         // By size alone, the next snapshot comes after eight times as many bytes.

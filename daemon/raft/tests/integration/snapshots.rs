@@ -11,27 +11,27 @@ use crate::support::{TempDirectory, config, has_namespace, open, upsert, wait_un
 
 fn compacting_config(directory: &TempDirectory) -> Config {
     let mut config = config(directory);
-    config.limits.segment = 4096;
+    config.limits.segment_bytes = 4096;
     config.limits.snapshot_threshold = 50;
     config.limits.snapshot_interval = Duration::from_millis(5);
     config.limits.trailing_logs = 10;
     config
 }
 
-async fn fill(raft: &Raft, from: u32, to: u32) {
+async fn write_namespaces(raft: &Raft, from: u32, to: u32) {
     for number in from..to {
         raft.propose(upsert(&format!("name-{number}"))).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn the_log_is_dropped_behind_snapshots_and_both_together_hold_everything() {
+async fn compacted_log_and_snapshot_together_restore_all_writes() {
     let directory = TempDirectory::new();
     let (raft, _) = open(compacting_config(&directory)).await.unwrap();
-    fill(&raft, 0, 1000).await;
+    write_namespaces(&raft, 0, 1000).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
-    fill(&raft, 1000, 1200).await;
+    write_namespaces(&raft, 1000, 1200).await;
     wait_until("two snapshots and a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12)
         .await;
     raft.shutdown().await;
@@ -43,25 +43,25 @@ async fn the_log_is_dropped_behind_snapshots_and_both_together_hold_everything()
 }
 
 #[tokio::test]
-async fn growth_alone_makes_a_snapshot_without_waiting_for_the_interval() {
+async fn log_growth_triggers_a_snapshot_before_the_interval() {
     let directory = TempDirectory::new();
     let mut config = config(&directory);
     config.limits.snapshot_bytes = 20_000;
     let (raft, _) = open(config).await.unwrap();
-    fill(&raft, 0, 500).await;
+    write_namespaces(&raft, 0, 500).await;
     wait_until("a snapshot", || raft.stats().last_snapshot_index > 0).await;
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves() {
+async fn damaged_snapshot_stops_the_server_and_the_previous_one_is_usable() {
     let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
-    fill(&raft, 0, 30).await;
+    write_namespaces(&raft, 0, 30).await;
     let older = raft.snapshot_now().await.unwrap();
-    fill(&raft, 30, 60).await;
+    write_namespaces(&raft, 30, 60).await;
     assert!(raft.snapshot_now().await.unwrap() > older);
-    fill(&raft, 60, 70).await;
+    write_namespaces(&raft, 60, 70).await;
     raft.shutdown().await;
     std::fs::write(directory.0.join("snapshots/00000000000000009999-1.tmp"), b"a leftover of a crash").unwrap();
     let newest = {
@@ -100,35 +100,35 @@ async fn a_damaged_snapshot_stops_the_server_and_the_one_before_it_still_serves(
 async fn damaged_older_snapshot_is_tolerated_and_replaced() {
     let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
-    fill(&raft, 0, 10).await;
+    write_namespaces(&raft, 0, 10).await;
     raft.snapshot_now().await.unwrap();
     let older = directory.newest("snapshots");
-    fill(&raft, 10, 20).await;
+    write_namespaces(&raft, 10, 20).await;
     let newest = raft.snapshot_now().await.unwrap();
     raft.shutdown().await;
     std::fs::write(&older, b"damaged").unwrap();
     let (raft, recovered) = open(config(&directory)).await.unwrap();
     assert_eq!(recovered.snapshot_index, Some(newest));
-    fill(&raft, 20, 30).await;
+    write_namespaces(&raft, 20, 30).await;
     raft.snapshot_now().await.unwrap();
     assert!(!older.exists() && directory.count("snapshots") == 2);
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_log_that_does_not_reach_back_to_the_snapshot_is_refused() {
+async fn gap_between_snapshot_and_log_is_rejected() {
     let directory = TempDirectory::new();
     let (raft, _) = open(compacting_config(&directory)).await.unwrap();
-    fill(&raft, 0, 500).await;
+    write_namespaces(&raft, 0, 500).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
     // The log connects to the older of two snapshots, which is that one after these writes.
-    fill(&raft, 500, 600).await;
+    write_namespaces(&raft, 500, 600).await;
     wait_until("a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12).await;
     raft.shutdown().await;
     std::fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
     let error = open(compacting_config(&directory)).await.unwrap_err();
-    assert!(matches!(error, OpenError::Gap { index: 0, .. }), "{error}");
+    assert!(matches!(error, OpenError::LogGap { snapshot_index: 0, .. }), "{error}");
 }
 
 #[derive(Clone, Default)]
@@ -148,10 +148,10 @@ fn reader(bytes: &[u8]) -> impl Read + Send + 'static {
 }
 
 #[tokio::test]
-async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() {
+async fn saved_snapshot_restores_atomically_and_writes_continue() {
     let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
-    fill(&raft, 0, 30).await;
+    write_namespaces(&raft, 0, 30).await;
     let saved = Buffer::default();
     let header = raft.snapshot_save(saved.clone()).await.unwrap();
     assert_eq!(header.index, raft.applied_index());
@@ -165,7 +165,7 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     let checksum = crc32c::crc32c(&old[..end]);
     old[end..].copy_from_slice(&checksum.to_le_bytes());
     assert_eq!([inspected.format, archive::inspect(&old[..]).unwrap().format], [2, 1]);
-    fill(&raft, 30, 40).await;
+    write_namespaces(&raft, 30, 40).await;
 
     let before = raft.applied_index();
     for bad in [&saved[..saved.len() - 1], &saved[1..], &[][..]] {
@@ -177,7 +177,10 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     assert!(matches!(raft.snapshot_restore(reader(&corrupted)).await, Err(SnapshotError::Damaged(_))));
     corrupted = saved.clone();
     corrupted[7] = 9;
-    assert!(matches!(raft.snapshot_restore(reader(&corrupted)).await, Err(SnapshotError::Version { found: 9, .. })));
+    assert!(matches!(
+        raft.snapshot_restore(reader(&corrupted)).await,
+        Err(SnapshotError::UnsupportedFormat { found: 9, .. })
+    ));
     assert!(raft.applied_index() == before && has_namespace(&raft, "name-39"), "nothing changed");
 
     let watcher = raft.watch([WatchKey::Table(Table::Namespaces)]);
@@ -186,15 +189,15 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     watcher.changed().await;
     let mut event = events.recv().await.unwrap();
     // The last writer gets its response slightly before this is published.
-    while !event.replaced {
+    while !event.state_replaced {
         event = events.recv().await.unwrap();
     }
     assert!(event.index == index, "subscribers see the restore in order: {event:?}");
     assert!(index > before && raft.applied_index() >= index);
     assert!(has_namespace(&raft, "name-29") && !has_namespace(&raft, "name-30"));
-    assert_eq!(raft.state().oldest_table_index(), index, "every table index is newer than any that a client has seen");
+    assert_eq!(raft.state().min_table_index(), index, "every table index is newer than any that a client has seen");
     raft.propose(upsert("after")).await.unwrap();
-    assert!(raft.leadership().borrow().leading);
+    assert!(raft.leadership().borrow().is_leader);
     assert_eq!(raft.configuration().members.len(), 1);
     raft.shutdown().await;
 
@@ -203,19 +206,22 @@ async fn a_saved_snapshot_comes_back_whole_and_the_cluster_goes_on_from_there() 
     assert!(has_namespace(&raft, "name-29") && !has_namespace(&raft, "name-30") && has_namespace(&raft, "after"));
     raft.shutdown().await;
 
-    let elsewhere = TempDirectory::new();
-    let (raft, _) = open(config(&elsewhere)).await.unwrap();
+    let other_directory = TempDirectory::new();
+    let (raft, _) = open(config(&other_directory)).await.unwrap();
     raft.snapshot_restore(reader(&saved)).await.unwrap();
     assert!(has_namespace(&raft, "name-29"));
-    assert!(raft.configuration().members.iter().all(|member| member.id == raft.id()), "the restore keeps this cluster's membership");
+    assert!(
+        raft.configuration().members.iter().all(|member| member.id == raft.id()),
+        "the restore keeps this cluster's membership"
+    );
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_snapshot_larger_than_allowed_is_refused_before_anything_changes() {
+async fn oversized_snapshot_is_rejected_before_anything_changes() {
     let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
-    fill(&raft, 0, 300).await;
+    write_namespaces(&raft, 0, 300).await;
     let saved = Buffer::default();
     raft.snapshot_save(saved.clone()).await.unwrap();
     raft.shutdown().await;
@@ -223,7 +229,7 @@ async fn a_snapshot_larger_than_allowed_is_refused_before_anything_changes() {
     // The second limit is enough for the compressed file but not for its content.
     for max in [100, saved.len() as u64] {
         let mut config = config(&directory);
-        config.limits.restore = max;
+        config.limits.max_restore_bytes = max;
         let (raft, _) = open(config).await.unwrap();
         let error = raft.snapshot_restore(reader(&saved)).await.unwrap_err();
         assert!(matches!(error, SnapshotError::TooLarge(_)), "{error}");

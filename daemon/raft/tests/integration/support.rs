@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use nomadd_model::Namespace;
 use nomadd_raft::disk::{Faults, FaultyDisk, RealDisk};
-use nomadd_raft::{Config, Durability, OpenError, Raft, Recovered, Server};
+use nomadd_raft::{Config, Durability, OpenError, Raft, RecoveryInfo, Server};
 use nomadd_runtime::Runtime;
 use nomadd_state::{Command, NamespaceUpsert};
 
@@ -32,7 +32,7 @@ impl TempDirectory {
 }
 impl Drop for TempDirectory {
     fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.0);
+        let _best_effort = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -43,7 +43,7 @@ pub fn config(directory: &TempDirectory) -> Config {
 pub fn config_at(directory: &Path) -> Config {
     let server = Server { name: "test.global".into(), address: "127.0.0.1:4647".into() };
     let mut config = Config::new(directory.to_owned(), server, Durability::Sync, Runtime::real(2));
-    config.limits.free = 0;
+    config.limits.min_free_bytes = 0;
     config
 }
 
@@ -57,7 +57,7 @@ pub fn faulty_config(directory: &TempDirectory) -> (Config, Arc<Faults>) {
 
 /// Opens a data directory, retrying while it is locked. The previous owner releases it asynchronously, and a process
 /// forked by a parallel test holds the lock until it execs.
-pub async fn open(config: Config) -> Result<(Raft, Recovered), OpenError> {
+pub async fn open(config: Config) -> Result<(Raft, RecoveryInfo), OpenError> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         match Raft::open(config.clone()).await {
@@ -86,10 +86,10 @@ pub fn has_namespace(raft: &Raft, name: &str) -> bool {
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Polls until a condition holds.
-pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {description}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

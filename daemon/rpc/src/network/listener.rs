@@ -14,14 +14,14 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::monitored::{CloseReason, MonitoredStream, Prefixed, Silence};
-use super::refusal::{self, Refusal};
+use super::monitored::{CloseReason, MonitoredStream, PrefixedStream, ReadTimeout};
+use super::rejection::{self, RejectionKind};
 use super::serve::Dispatcher;
 use super::sockets::{Accept, TcpAccept};
-use super::{Network, Shared, Spawn, Upgrade, WINDOW};
+use super::{CONNECTION_WINDOW, Network, NetworkShared, TaskExecutor, UpgradeMode};
 use crate::connection::Service;
 use crate::peer::{Identity, Link, LinkEnd, Peer, Role};
-use crate::tls::{CertificateRole, Trust, certificate_role, explain_listener_error, names};
+use crate::tls::{CertificateRole, Trust, certificate_role, dns_names, explain_listener_error};
 use crate::tunnel::Tunnel;
 
 /// The RPC port cannot be bound.
@@ -43,9 +43,9 @@ pub struct ListenError {
 pub struct RpcListener(Box<dyn Accept>);
 
 /// The first byte of TLS: a handshake record.
-const TLS: u8 = 0x16;
+const TLS_FIRST_BYTE: u8 = 0x16;
 /// The first byte of HTTP/2's preface.
-const HTTP2: u8 = b'P';
+const HTTP2_FIRST_BYTE: u8 = b'P';
 /// The delay after a failed accept, usually for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a rejected peer has to read the reason, and how much of its input is drained meanwhile.
@@ -59,7 +59,7 @@ impl RpcListener {
         Ok(Self(Box::new(accept)))
     }
     /// Uses a custom socket, as in the simulation.
-    pub fn over(accept: impl Accept + 'static) -> Self {
+    pub fn from_acceptor(accept: impl Accept + 'static) -> Self {
         Self(Box::new(accept))
     }
     /// The bound address, including a port that the kernel chose.
@@ -71,9 +71,9 @@ impl RpcListener {
     pub fn serve(self, network: &Network, service: Arc<dyn Service>, runtime: &Runtime) {
         let shared = Arc::clone(network.shared());
         let limits = shared.config.limits;
-        let inner = Arc::new(Acceptor {
+        let acceptor = Arc::new(Acceptor {
             dispatcher: Arc::new(Dispatcher::new(Arc::clone(&shared), service)),
-            connections: Arc::new(Semaphore::new(limits.connections)),
+            connections: Arc::new(Semaphore::new(limits.max_connections)),
             per_address: Mutex::default(),
             shared,
             runtime: runtime.clone(),
@@ -83,7 +83,7 @@ impl RpcListener {
             loop {
                 match self.0.accept().await {
                     Ok((stream, from)) => {
-                        let connection = Arc::clone(&inner).handle_connection(stream, from);
+                        let connection = Arc::clone(&acceptor).handle_connection(stream, from);
                         drop(tasks.spawn(TaskKind::RpcConnection, connection));
                     }
                     Err(error) => {
@@ -98,7 +98,7 @@ impl RpcListener {
 
 #[derive(Debug)]
 struct Acceptor {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkShared>,
     dispatcher: Arc<Dispatcher>,
     connections: Arc<Semaphore>,
     per_address: Mutex<BTreeMap<IpAddr, usize>>,
@@ -110,7 +110,7 @@ struct ConnectionGuard(Arc<Acceptor>, IpAddr);
 
 impl ConnectionGuard {
     fn new(acceptor: &Arc<Acceptor>, address: IpAddr) -> Option<Self> {
-        let max = acceptor.shared.config.limits.connections_per_address;
+        let max = acceptor.shared.config.limits.max_connections_per_address;
         let mut counts = acceptor.per_address.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(address).or_default();
         if max > 0 && *count >= max {
@@ -134,8 +134,8 @@ impl Drop for ConnectionGuard {
 }
 
 /// Sends a peer the reason for its rejection and gives it time to read it.
-async fn refuse(mut stream: Tunnel, why: Refusal, explanation: &str) {
-    if stream.write_all(&refusal::write(why, explanation)).await.is_ok() {
+async fn reject(mut stream: Tunnel, rejection: RejectionKind, explanation: &str) {
+    if stream.write_all(&rejection::write(rejection, explanation)).await.is_ok() {
         linger(stream).await;
     }
 }
@@ -159,12 +159,12 @@ impl Acceptor {
     async fn handle_connection(self: Arc<Self>, stream: Tunnel, from: SocketAddr) {
         let Ok(_permit) = Arc::clone(&self.connections).try_acquire_owned() else {
             self.log_rejection(from, "too many connections", "there are too many connections");
-            return refuse(stream, Refusal::Busy, "too many connections").await;
+            return reject(stream, RejectionKind::Busy, "too many connections").await;
         };
-        let Some(_counted) = ConnectionGuard::new(&self, from.ip()) else {
+        let Some(_guard) = ConnectionGuard::new(&self, from.ip()) else {
             let explanation = "this address has too many connections (limits.rpc_max_conns_per_client)";
             self.log_rejection(from, "too many connections of one address", explanation);
-            return refuse(stream, Refusal::Busy, explanation).await;
+            return reject(stream, RejectionKind::Busy, explanation).await;
         };
         let trust = self.shared.tls.trust();
         if let Some((stream, identity)) = self.admit(stream, from).await {
@@ -175,25 +175,25 @@ impl Acceptor {
     /// Detects the peer's protocol from its first byte, and accepts or rejects it.
     async fn admit(&self, mut stream: Tunnel, from: SocketAddr) -> Option<(Tunnel, Option<Identity>)> {
         // A peer that closes at once was only probing this host.
-        let first = timeout(self.shared.config.limits.handshake, stream.read_u8()).await.ok()?.ok()?;
-        let stream: Tunnel = Box::new(Prefixed { first: Some(first), inner: stream });
+        let first_byte = timeout(self.shared.config.limits.handshake_timeout, stream.read_u8()).await.ok()?.ok()?;
+        let stream: Tunnel = Box::new(PrefixedStream { first_byte: Some(first_byte), inner: stream });
         let tls = self.shared.tls.current();
-        let mixed = self.shared.config.upgrade == Upgrade::Mixed;
-        match (first, tls) {
-            (TLS, Some(tls)) => self.handshake(stream, from, Arc::clone(&tls.server)).await,
-            (TLS, None) => {
+        let is_mixed_mode = self.shared.config.upgrade_mode == UpgradeMode::Mixed;
+        match (first_byte, tls) {
+            (TLS_FIRST_BYTE, Some(tls)) => self.handshake(stream, from, Arc::clone(&tls.server)).await,
+            (TLS_FIRST_BYTE, None) => {
                 let explanation = "the caller uses TLS and this agent does not: set tls { rpc = true } here, too";
                 self.log_rejection(from, "TLS", explanation);
-                refuse(stream, Refusal::Security, explanation).await;
+                reject(stream, RejectionKind::Security, explanation).await;
                 None
             }
-            (HTTP2, Some(_)) if mixed => {
+            (HTTP2_FIRST_BYTE, Some(_)) if is_mixed_mode => {
                 let explanation = "the caller does not use TLS, which tls.rpc_upgrade_mode allows: set tls { rpc = true } there, \
                      and turn the mode off when all agents use TLS";
                 self.shared.log_limiter.warn_accepted(from.ip(), "plaintext accepted", explanation);
                 Some((stream, None))
             }
-            (HTTP2, Some(_)) => {
+            (HTTP2_FIRST_BYTE, Some(_)) => {
                 self.log_rejection(
                     from,
                     "plain",
@@ -201,10 +201,10 @@ impl Acceptor {
                      tls.rpc_upgrade_mode here while the cluster migrates to TLS)",
                 );
                 let explanation = "it accepts only TLS connections: set tls { rpc = true } and certificates here";
-                refuse(stream, Refusal::Security, explanation).await;
+                reject(stream, RejectionKind::Security, explanation).await;
                 None
             }
-            (HTTP2, None) => Some((stream, None)),
+            (HTTP2_FIRST_BYTE, None) => Some((stream, None)),
             _ => {
                 self.log_rejection(
                     from,
@@ -223,7 +223,7 @@ impl Acceptor {
         config: Arc<rustls::ServerConfig>,
     ) -> Option<(Tunnel, Option<Identity>)> {
         let accept = TlsAcceptor::from(config).accept(stream).into_fallible();
-        let stream = match timeout(self.shared.config.limits.handshake, accept).await.ok()? {
+        let stream = match timeout(self.shared.config.limits.handshake_timeout, accept).await.ok()? {
             Ok(stream) => stream,
             Err((error, stream)) => {
                 if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
@@ -236,7 +236,7 @@ impl Acceptor {
             }
         };
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let names = certificate.map(names).unwrap_or_default();
+        let names = certificate.map(dns_names).unwrap_or_default();
         let region = &self.shared.config.region;
         let rejection = match certificate_role(&names, region) {
             CertificateRole::Agent(identity) if identity.role == Role::Client && identity.region != *region => Some((
@@ -269,7 +269,7 @@ impl Acceptor {
             None => Some((Box::new(stream), None)),
             Some((reason, explanation)) => {
                 self.log_rejection(from, reason, &explanation);
-                refuse(Box::new(stream), Refusal::Security, &explanation).await;
+                reject(Box::new(stream), RejectionKind::Security, &explanation).await;
                 None
             }
         }
@@ -277,7 +277,7 @@ impl Acceptor {
 
     async fn serve(&self, stream: Tunnel, from: SocketAddr, identity: Option<Identity>, trust: Arc<Trust>) {
         let limits = self.shared.config.limits;
-        let (stream, stats) = MonitoredStream::new(stream, Silence(limits.silence), trust);
+        let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), trust);
         let (closer, link) = Link::for_connection(Arc::clone(&stats));
         let peer = Arc::new(Peer { address: from, identity, link });
         let dispatcher = Arc::clone(&self.dispatcher);
@@ -285,21 +285,22 @@ impl Acceptor {
             let (dispatcher, peer) = (Arc::clone(&dispatcher), Arc::clone(&peer));
             async move { Ok::<_, std::convert::Infallible>(dispatcher.handle_request(peer, request).await) }
         });
-        let mut builder = Builder::new(Spawn(self.runtime.clone()));
+        let mut builder = Builder::new(TaskExecutor(self.runtime.clone()));
         builder
             .timer(TokioTimer::new())
             .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(
-                u32::try_from(limits.calls_per_connection * 2 + limits.watches_per_connection).unwrap_or(u32::MAX),
+                u32::try_from(limits.max_calls_per_connection * 2 + limits.max_watches_per_connection)
+                    .unwrap_or(u32::MAX),
             )
             .max_header_list_size(16 << 10)
-            .keep_alive_interval(limits.ping)
-            .keep_alive_timeout(limits.silence * 8);
+            .keep_alive_interval(limits.ping_interval)
+            .keep_alive_timeout(limits.read_timeout * 8);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(%error, peer = %from, "a connection from another agent closed");
         }
-        let silent = matches!(stats.close_reason(), Some(CloseReason::Silent));
-        closer.end(if silent { LinkEnd::Silent } else { LinkEnd::Closed });
+        let is_unresponsive = matches!(stats.close_reason(), Some(CloseReason::Unresponsive));
+        closer.close(if is_unresponsive { LinkEnd::Unresponsive } else { LinkEnd::Closed });
     }
 }

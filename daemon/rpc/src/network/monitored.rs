@@ -1,6 +1,6 @@
 //! A stream wrapper that records a connection's first bytes and close reason, and detects an unresponsive peer.
 //!
-//! Both sides send an HTTP/2 ping every second. A connection that receives nothing for `Limits::silence` is dead, even
+//! Both sides send an HTTP/2 ping every second. A connection that receives nothing for `Limits::read_timeout` is dead, even
 //! if the kernel still considers it open. Both dialer and listener use this wrapper.
 
 use std::io;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::refusal::MAX_REFUSAL;
+use super::rejection::MAX_REJECTION_SIZE;
 use crate::tls::Trust;
 use crate::tunnel::Tunnel;
 
@@ -30,14 +30,14 @@ pub(crate) enum CloseReason {
         tls: Option<rustls::Error>,
     },
     /// Nothing was received for too long.
-    Silent,
+    Unresponsive,
 }
 
 /// Observations about a connection, shared with the code that diagnoses its failure.
 #[derive(Debug)]
 pub(crate) struct ConnectionStats {
     close_reason: Mutex<Option<CloseReason>>,
-    first: Mutex<Vec<u8>>,
+    first_bytes: Mutex<Vec<u8>>,
     opened_at: Instant,
     /// When data was last received, in milliseconds since `opened_at`.
     last_received: AtomicU64,
@@ -45,14 +45,14 @@ pub(crate) struct ConnectionStats {
 
 impl Default for ConnectionStats {
     fn default() -> Self {
-        let (close_reason, first) = <_>::default();
-        Self { close_reason, first, opened_at: Instant::now(), last_received: AtomicU64::new(0) }
+        let (close_reason, first_bytes) = <_>::default();
+        Self { close_reason, first_bytes, opened_at: Instant::now(), last_received: AtomicU64::new(0) }
     }
 }
 
 impl ConnectionStats {
     /// The time since data was last received.
-    pub(crate) fn quiet(&self) -> Duration {
+    pub(crate) fn idle_time(&self) -> Duration {
         self.opened_at.elapsed().saturating_sub(Duration::from_millis(self.last_received.load(Ordering::Relaxed)))
     }
     fn record_receive(&self, now: Instant) {
@@ -64,8 +64,8 @@ impl ConnectionStats {
         self.close_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
     /// The first bytes received.
-    pub(crate) fn first(&self) -> Vec<u8> {
-        self.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn first_bytes(&self) -> Vec<u8> {
+        self.first_bytes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
     fn record_close(&self, close_reason: CloseReason) {
         self.close_reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(close_reason);
@@ -74,7 +74,7 @@ impl ConnectionStats {
 
 /// The idle time after which a connection counts as dead.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Silence(pub(crate) Duration);
+pub(crate) struct ReadTimeout(pub(crate) Duration);
 
 /// If this process itself was stalled for this long, the peer gets more time.
 const LOCAL_STALL: Duration = Duration::from_millis(500);
@@ -83,7 +83,7 @@ const LOCAL_STALL: Duration = Duration::from_millis(500);
 pub(crate) struct MonitoredStream {
     inner: Tunnel,
     stats: Arc<ConnectionStats>,
-    silence: Duration,
+    read_timeout: Duration,
     last_received: Instant,
     timer: Pin<Box<Sleep>>,
     /// How many more of the first bytes to record.
@@ -93,32 +93,32 @@ pub(crate) struct MonitoredStream {
 }
 
 impl MonitoredStream {
-    pub(crate) fn new(inner: Tunnel, silence: Silence, trust: Arc<Trust>) -> (Self, Arc<ConnectionStats>) {
+    pub(crate) fn new(inner: Tunnel, read_timeout: ReadTimeout, trust: Arc<Trust>) -> (Self, Arc<ConnectionStats>) {
         let stats = Arc::<ConnectionStats>::default();
         let last_received = Instant::now();
-        let timer = Box::pin(tokio::time::sleep_until(last_received + silence.0));
+        let timer = Box::pin(tokio::time::sleep_until(last_received + read_timeout.0));
         let stream = Self {
             inner,
             stats: Arc::clone(&stats),
-            silence: silence.0,
+            read_timeout: read_timeout.0,
             last_received,
             timer,
-            prefix_remaining: MAX_REFUSAL,
+            prefix_remaining: MAX_REJECTION_SIZE,
             trust,
         };
         (stream, stats)
     }
 
     /// Called while I/O is pending. Returns an error once nothing has been received for too long.
-    fn poll_silence(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
+    fn poll_read_timeout(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
         while self.timer.as_mut().poll(cx).is_ready() {
-            let (now, due) = (Instant::now(), self.last_received + self.silence);
-            if now < due {
-                self.timer.as_mut().reset(due);
+            let (now, deadline) = (Instant::now(), self.last_received + self.read_timeout);
+            if now < deadline {
+                self.timer.as_mut().reset(deadline);
             } else if now > self.timer.deadline() + LOCAL_STALL {
                 self.timer.as_mut().reset(now + LOCAL_STALL);
             } else {
-                self.stats.record_close(CloseReason::Silent);
+                self.stats.record_close(CloseReason::Unresponsive);
                 return Some(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
             }
         }
@@ -140,26 +140,26 @@ impl AsyncRead for MonitoredStream {
             let reason = "a CA was removed from tls.ca_file after the connection was opened";
             return Poll::Ready(Err(this.record_failure(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
         }
-        let before = buf.filled().len();
+        let filled_before = buf.filled().len();
         match Pin::new(&mut this.inner).poll_read(cx, buf) {
             Poll::Ready(Ok(())) => {
-                let new = buf.filled().get(before..).unwrap_or_default();
-                if new.is_empty() {
+                let received = buf.filled().get(filled_before..).unwrap_or_default();
+                if received.is_empty() {
                     this.stats.record_close(CloseReason::Closed);
                 } else {
                     this.last_received = Instant::now();
                     this.stats.record_receive(this.last_received);
                     if this.prefix_remaining > 0 {
-                        let count = new.len().min(this.prefix_remaining);
+                        let count = received.len().min(this.prefix_remaining);
                         this.prefix_remaining -= count;
-                        let mut first = this.stats.first.lock().unwrap_or_else(PoisonError::into_inner);
-                        first.extend_from_slice(new.get(..count).unwrap_or_default());
+                        let mut first = this.stats.first_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+                        first.extend_from_slice(received.get(..count).unwrap_or_default());
                     }
                 }
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(this.record_failure(error))),
-            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Pending => this.poll_read_timeout(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
 }
@@ -169,20 +169,20 @@ impl AsyncWrite for MonitoredStream {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_write(cx, buf) {
             Poll::Ready(result) => Poll::Ready(result.map_err(|error| this.record_write_failure(error))),
-            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Pending => this.poll_read_timeout(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_flush(cx) {
             Poll::Ready(result) => Poll::Ready(result.map_err(|error| this.record_write_failure(error))),
-            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Pending => this.poll_read_timeout(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_shutdown(cx) {
-            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Pending => this.poll_read_timeout(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
             result => result,
         }
     }
@@ -194,7 +194,7 @@ impl AsyncWrite for MonitoredStream {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_write_vectored(cx, bufs) {
             Poll::Ready(result) => Poll::Ready(result.map_err(|error| this.record_write_failure(error))),
-            Poll::Pending => this.poll_silence(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            Poll::Pending => this.poll_read_timeout(cx).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
         }
     }
     fn is_write_vectored(&self) -> bool {
@@ -206,8 +206,8 @@ impl MonitoredStream {
     /// After a failed write, first reads what the peer sent before it closed, because that explains more than the write
     /// error.
     fn record_write_failure(&mut self, error: io::Error) -> io::Error {
-        let mut space = [0_u8; MAX_REFUSAL];
-        let mut buf = ReadBuf::new(&mut space);
+        let mut storage = [0_u8; MAX_REJECTION_SIZE];
+        let mut buf = ReadBuf::new(&mut storage);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         drop(Pin::new(&mut *self).poll_read(&mut cx, &mut buf));
         self.record_failure(error)
@@ -215,15 +215,15 @@ impl MonitoredStream {
 }
 
 /// A stream whose first byte has been read and is replayed.
-pub(crate) struct Prefixed {
-    pub(crate) first: Option<u8>,
+pub(crate) struct PrefixedStream {
+    pub(crate) first_byte: Option<u8>,
     pub(crate) inner: Tunnel,
 }
 
-impl AsyncRead for Prefixed {
+impl AsyncRead for PrefixedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() > 0
-            && let Some(first) = self.first.take()
+            && let Some(first) = self.first_byte.take()
         {
             buf.put_slice(&[first]);
             return Poll::Ready(Ok(()));
@@ -231,7 +231,7 @@ impl AsyncRead for Prefixed {
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
-impl AsyncWrite for Prefixed {
+impl AsyncWrite for PrefixedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }

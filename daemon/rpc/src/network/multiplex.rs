@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures_util::{Stream, stream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::dial::Failure;
+use super::dial::ConnectionFailure;
 
 /// Calls are multiplexed only once this many are in flight on a connection.
 pub(crate) const MIN_IN_FLIGHT: usize = 8;
@@ -28,7 +28,7 @@ const MAX_QUEUED: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     /// Matches a response to its request.
-    pub(crate) number: u32,
+    pub(crate) call_id: u32,
     /// The method of a request, or the error code of a response; empty on success.
     pub(crate) tag: Bytes,
     pub(crate) body: Bytes,
@@ -37,7 +37,7 @@ pub(crate) struct Part {
 impl Part {
     fn write(&self, message: &mut Vec<u8>) {
         let tag = self.tag.get(..usize::from(u8::MAX)).unwrap_or(&self.tag);
-        message.put_u32(self.number);
+        message.put_u32(self.call_id);
         message.put_u8(u8::try_from(tag.len()).unwrap_or(u8::MAX));
         message.put_slice(tag);
         message.put_u32(u32::try_from(self.body.len()).unwrap_or(u32::MAX));
@@ -46,12 +46,12 @@ impl Part {
 
     /// Splits the first part off a message. Returns `None` if it is incomplete.
     fn read(message: &mut Bytes) -> Option<Self> {
-        let number = message.try_get_u32().ok()?;
+        let call_id = message.try_get_u32().ok()?;
         let length = message.try_get_u8().ok()?;
         let tag = split(message, length.into())?;
         let length = message.try_get_u32().ok()?;
         let body = split(message, usize::try_from(length).ok()?)?;
-        Some(Self { number, tag, body })
+        Some(Self { call_id, tag, body })
     }
 }
 
@@ -89,60 +89,64 @@ pub(crate) fn outgoing() -> (mpsc::Sender<Part>, impl Stream<Item = Bytes> + Sen
 }
 
 /// Delivers a response, or the failure that ended the stream.
-type Responder = oneshot::Sender<Result<Part, Failure>>;
+type Responder = oneshot::Sender<Result<Part, ConnectionFailure>>;
 
 /// The calling side of a multiplexed stream.
 #[derive(Debug)]
 pub(crate) struct Multiplexer {
     requests: mpsc::Sender<Part>,
     /// `None` once the stream has ended.
-    open: Mutex<Option<PendingCalls>>,
+    pending: Mutex<Option<PendingCalls>>,
 }
 
 #[derive(Debug, Default)]
 struct PendingCalls {
-    last: u32,
-    waiting: HashMap<u32, Responder>,
+    last_id: u32,
+    responders: HashMap<u32, Responder>,
 }
 
 impl Multiplexer {
     pub(crate) fn new(requests: mpsc::Sender<Part>) -> Self {
-        Self { requests, open: Mutex::new(Some(PendingCalls::default())) }
+        Self { requests, pending: Mutex::new(Some(PendingCalls::default())) }
     }
 
-    fn open(&self) -> std::sync::MutexGuard<'_, Option<PendingCalls>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> std::sync::MutexGuard<'_, Option<PendingCalls>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request and waits for its response. Returns `None` if the stream had already ended.
-    pub(crate) async fn request_response(&self, method: &'static str, body: Bytes) -> Option<Result<Part, Failure>> {
+    pub(crate) async fn request_response(
+        &self,
+        method: &'static str,
+        body: Bytes,
+    ) -> Option<Result<Part, ConnectionFailure>> {
         let (sender, receiver) = oneshot::channel();
-        let number = {
-            let mut open = self.open();
-            let open = open.as_mut()?;
-            open.last = open.last.wrapping_add(1);
-            open.waiting.insert(open.last, sender);
-            open.last
+        let call_id = {
+            let mut pending = self.pending();
+            let pending = pending.as_mut()?;
+            pending.last_id = pending.last_id.wrapping_add(1);
+            pending.responders.insert(pending.last_id, sender);
+            pending.last_id
         };
         // Fails only if the stream has ended, in which case the receiver gets the failure.
-        let _ended = self.requests.send(Part { number, tag: Bytes::from_static(method.as_bytes()), body }).await;
-        Some(receiver.await.unwrap_or(Err(Failure::Stopping)))
+        let _ended = self.requests.send(Part { call_id, tag: Bytes::from_static(method.as_bytes()), body }).await;
+        Some(receiver.await.unwrap_or(Err(ConnectionFailure::Stopping)))
     }
 
     /// Delivers a response to its caller.
     pub(crate) fn complete(&self, response: Part) {
-        let waiting = self.open().as_mut().and_then(|open| open.waiting.remove(&response.number));
-        if let Some(waiting) = waiting {
+        let responder = self.pending().as_mut().and_then(|pending| pending.responders.remove(&response.call_id));
+        if let Some(responder) = responder {
             // The caller may have timed out.
-            let _gone = waiting.send(Ok(response));
+            let _caller_timed_out = responder.send(Ok(response));
         }
     }
 
     /// Marks the stream as ended and fails all pending calls.
-    pub(crate) fn end(&self, failure: &Failure) {
-        let open = self.open().take().unwrap_or_default();
-        for waiting in open.waiting.into_values() {
-            let _gone = waiting.send(Err(failure.clone()));
+    pub(crate) fn close(&self, failure: &ConnectionFailure) {
+        let pending = self.pending().take().unwrap_or_default();
+        for responder in pending.responders.into_values() {
+            let _caller_timed_out = responder.send(Err(failure.clone()));
         }
     }
 }
@@ -153,14 +157,14 @@ mod tests {
 
     use super::*;
 
-    fn part(number: u32, tag: &str, size: usize) -> Part {
-        Part { number, tag: Bytes::copy_from_slice(tag.as_bytes()), body: Bytes::from(vec![7; size]) }
+    fn part(call_id: u32, tag: &str, size: usize) -> Part {
+        Part { call_id, tag: Bytes::copy_from_slice(tag.as_bytes()), body: Bytes::from(vec![7; size]) }
     }
 
     #[tokio::test]
     async fn queued_parts_are_batched_and_round_trip() {
         let (sender, messages) = outgoing();
-        let sent: Vec<Part> = (0..100).map(|number| part(number, "node-events", 1000)).collect();
+        let sent: Vec<Part> = (0..100).map(|call_id| part(call_id, "node-events", 1000)).collect();
         for part in &sent {
             sender.try_send(part.clone()).unwrap();
         }
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_ends_early_or_lies_about_its_lengths_has_no_further_parts() {
+    fn truncated_or_oversized_part_ends_the_message() {
         let mut message = Vec::new();
         part(1, "a", 3).write(&mut message);
         let first = message.len();
@@ -182,7 +186,7 @@ mod tests {
             let parts: Vec<Option<Part>> = parts(Bytes::copy_from_slice(&message[..end])).collect();
             assert_eq!(parts, [Some(part(1, "a", 3)), None], "cut at {end}");
         }
-        let endless = [0, 0, 0, 1, 0, 0xff, 0xff, 0xff, 0xff, 1, 2];
-        assert_eq!(parts(Bytes::copy_from_slice(&endless)).collect::<Vec<_>>(), [None]);
+        let oversized = [0, 0, 0, 1, 0, 0xff, 0xff, 0xff, 0xff, 1, 2];
+        assert_eq!(parts(Bytes::copy_from_slice(&oversized)).collect::<Vec<_>>(), [None]);
     }
 }

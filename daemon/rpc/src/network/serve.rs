@@ -22,30 +22,30 @@ use tonic::{Status, Streaming};
 
 use super::multiplex::{self, Part};
 use super::stream::{StreamTunnel, outgoing};
-use super::wire::{self, Raw};
-use super::{Limits, Shared};
+use super::wire::{self, RawCodec};
+use super::{Limits, NetworkShared};
 use crate::codec::{MAX_MESSAGE, decode};
 use crate::connection::{Service, UPDATES_IN_FLIGHT};
 use crate::error::RpcError;
-use crate::method::{Kind, Method};
+use crate::method::{Method, MethodKind};
 use crate::peer::{Peer, Role};
 use crate::tunnel::TunnelHello;
 
 /// How long a multiplexed response may wait for queue space. After that the caller's own timeout ends the call.
 const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The largest tunnel message. Each tunnel may buffer one incomplete message.
-const TUNNEL_MESSAGE: usize = 64 << 10;
+const MAX_TUNNEL_MESSAGE: usize = 64 << 10;
 
 /// The request handler of a listener.
 pub(crate) struct Dispatcher {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkShared>,
     service: Arc<dyn Service>,
-    nodes: Budget,
+    node_budget: Budget,
     /// A separate budget for server-only methods, so that nodes cannot starve Raft.
-    servers: Budget,
-    streams: Arc<Semaphore>,
+    server_budget: Budget,
+    stream_permits: Arc<Semaphore>,
     /// Subscriptions to data have their own limit, so that they cannot keep a node from getting its allocations.
-    watches: Arc<Semaphore>,
+    watch_permits: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Dispatcher {
@@ -63,7 +63,8 @@ struct Budget {
 
 impl Budget {
     fn new(limits: &Limits) -> Self {
-        let [calls, bytes] = [limits.calls, limits.request_bytes >> 10].map(|count| Arc::new(Semaphore::new(count)));
+        let [calls, bytes] =
+            [limits.max_calls, limits.max_request_bytes >> 10].map(|count| Arc::new(Semaphore::new(count)));
         Self { calls, bytes }
     }
 
@@ -72,10 +73,10 @@ impl Budget {
         Arc::clone(&self.calls).try_acquire_owned().map_err(|_| RpcError::Busy)
     }
 
-    fn metered(&self, request: Request<Incoming>) -> (Request<Metered>, BudgetPermit) {
+    fn metered(&self, request: Request<Incoming>) -> (Request<MeteredBody>, BudgetPermit) {
         let budget_permit = BudgetPermit::default();
         let budget = Arc::clone(&self.bytes);
-        let request = request.map(|inner| Metered {
+        let request = request.map(|inner| MeteredBody {
             inner,
             prefix: Vec::new(),
             budget,
@@ -85,7 +86,7 @@ impl Budget {
     }
 }
 
-fn refused(explanation: impl Into<String>) -> RpcError {
+fn refused_error(explanation: impl Into<String>) -> RpcError {
     RpcError::Refused(explanation.into())
 }
 fn security_error(reason: String) -> RpcError {
@@ -97,32 +98,32 @@ fn header<'h>(headers: &'h HeaderMap, name: &str) -> &'h str {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(shared: Arc<Shared>, service: Arc<dyn Service>) -> Self {
+    pub(crate) fn new(shared: Arc<NetworkShared>, service: Arc<dyn Service>) -> Self {
         let limits = &shared.config.limits;
-        let (nodes, servers) = (Budget::new(limits), Budget::new(limits));
-        let streams = Arc::new(Semaphore::new(limits.streams));
-        let watches = Arc::new(Semaphore::new(limits.watches));
-        Self { shared, service, nodes, servers, streams, watches }
+        let (node_budget, server_budget) = (Budget::new(limits), Budget::new(limits));
+        let stream_permits = Arc::new(Semaphore::new(limits.max_streams));
+        let watch_permits = Arc::new(Semaphore::new(limits.max_watches));
+        Self { shared, service, node_budget, server_budget, stream_permits, watch_permits }
     }
 
     /// The budget for a call. A client never uses the servers' budget, whichever method it names.
     fn budget(&self, peer: &Peer, method: Option<Method>) -> &Budget {
         let is_client = peer.identity.as_ref().is_some_and(|identity| identity.role == Role::Client);
         let uses_server_budget = !is_client && method.is_some_and(|method| !method.roles().contains(&Role::Client));
-        if uses_server_budget { &self.servers } else { &self.nodes }
+        if uses_server_budget { &self.server_budget } else { &self.node_budget }
     }
 
     /// Handles one HTTP/2 request.
     pub(crate) async fn handle_request(self: Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
         let address = peer.address;
-        let answer = match request.uri().path() {
-            wire::CALL => self.call(peer, request).await,
-            wire::CALLS => self.calls(peer, request).await,
-            wire::SUBSCRIBE => self.subscribe(peer, request).await,
-            wire::TUNNEL => self.tunnel(peer, request).await,
+        let result = match request.uri().path() {
+            wire::CALL_PATH => self.call(peer, request).await,
+            wire::MULTIPLEX_PATH => self.multiplexed_calls(peer, request).await,
+            wire::SUBSCRIBE_PATH => self.subscribe(peer, request).await,
+            wire::TUNNEL_PATH => self.tunnel(peer, request).await,
             _ => return Status::unimplemented("no such path").into_http(),
         };
-        answer.unwrap_or_else(|error| {
+        result.unwrap_or_else(|error| {
             self.log_rejection(address, &error);
             wire::to_status(&error).into_http()
         })
@@ -140,11 +141,11 @@ impl Dispatcher {
     }
 
     fn check_format(headers: &HeaderMap) -> Result<(), RpcError> {
-        let format = header(headers, wire::FORMAT);
+        let format = header(headers, wire::FORMAT_HEADER);
         if format == wire::FORMAT_VERSION {
             return Ok(());
         }
-        Err(refused(format!(
+        Err(refused_error(format!(
             "the caller uses RPC format {format:?} and this agent format {:?}: run the same or consecutive releases \
              on both",
             wire::FORMAT_VERSION
@@ -152,21 +153,22 @@ impl Dispatcher {
     }
 
     /// The method, if this peer may call it here.
-    fn admit_request(&self, peer: &Peer, headers: &HeaderMap, kind: Kind) -> Result<Method, RpcError> {
+    fn admit_request(&self, peer: &Peer, headers: &HeaderMap, kind: MethodKind) -> Result<Method, RpcError> {
         Self::check_format(headers)?;
-        self.admit(peer, header(headers, wire::METHOD), header(headers, wire::REGION), kind)
+        self.admit(peer, header(headers, wire::METHOD_HEADER), header(headers, wire::REGION_HEADER), kind)
     }
 
-    fn admit(&self, peer: &Peer, name: &str, wanted_region: &str, kind: Kind) -> Result<Method, RpcError> {
-        let method = Method::from_name(name)
-            .ok_or_else(|| refused(format!("this release does not know the method {name:?}: upgrade servers first")))?;
+    fn admit(&self, peer: &Peer, name: &str, target_region: &str, kind: MethodKind) -> Result<Method, RpcError> {
+        let method = Method::from_name(name).ok_or_else(|| {
+            refused_error(format!("this release does not know the method {name:?}: upgrade servers first"))
+        })?;
         if method.kind() != kind {
-            return Err(refused(format!("{method} is a {:?}, not a {kind:?}", method.kind())));
+            return Err(refused_error(format!("{method} is a {:?}, not a {kind:?}", method.kind())));
         }
         let local_region = &self.shared.config.region;
-        if wanted_region != &**local_region && !method.crosses_regions() {
+        if target_region != &**local_region && !method.allows_cross_region() {
             return Err(security_error(format!(
-                "this agent is in region {local_region}, but the caller wants region {wanted_region}: check the \
+                "this agent is in region {local_region}, but the caller wants region {target_region}: check the \
                  caller's region, server_join and retry_join"
             )));
         }
@@ -178,7 +180,7 @@ impl Dispatcher {
                     identity.role
                 )));
             }
-            if identity.region != *local_region && !method.crosses_regions() {
+            if identity.region != *local_region && !method.allows_cross_region() {
                 return Err(security_error(format!(
                     "the caller's certificate is for {}.{}.nomad and {method} is for region {local_region} only: \
                      check region and tls.cert_file of the caller",
@@ -190,69 +192,75 @@ impl Dispatcher {
     }
 
     async fn call(&self, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
-        let method = self.admit_request(&peer, request.headers(), Kind::Call)?;
+        let method = self.admit_request(&peer, request.headers(), MethodKind::Call)?;
         let budget = self.budget(&peer, Some(method));
         let permit = budget.try_acquire()?;
         let (request, budget_permit) = budget.metered(request);
-        let answer = CallHandler { service: Arc::clone(&self.service), peer, method, budget_permit };
-        let mut grpc =
-            Grpc::new(Raw).max_decoding_message_size(method.request_limit()).max_encoding_message_size(MAX_MESSAGE);
-        let result = timeout(self.shared.config.limits.call, grpc.unary(answer, request)).await;
+        let reply = CallHandler { service: Arc::clone(&self.service), peer, method, budget_permit };
+        let mut grpc = Grpc::new(RawCodec)
+            .max_decoding_message_size(method.request_limit())
+            .max_encoding_message_size(MAX_MESSAGE);
+        let result = timeout(self.shared.config.limits.call_timeout, grpc.unary(reply, request)).await;
         drop(permit);
-        result.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })
+        result.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
     }
 
-    async fn calls(self: &Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
+    async fn multiplexed_calls(
+        self: &Arc<Self>,
+        peer: Arc<Peer>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, RpcError> {
         Self::check_format(request.headers())?;
-        let region = header(request.headers(), wire::REGION).to_owned();
-        let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
-        let open = OpenCalls { dispatcher: Arc::clone(self), peer, region, permit: Some(permit) };
-        let mut grpc = Grpc::new(Raw).max_decoding_message_size(multiplex::MAX_BATCH);
-        Ok(grpc.streaming(open, request).await)
+        let region = header(request.headers(), wire::REGION_HEADER).to_owned();
+        let permit = Arc::clone(&self.stream_permits).try_acquire_owned().map_err(|_| RpcError::Busy)?;
+        let handler = MultiplexHandler { dispatcher: Arc::clone(self), peer, region, permit: Some(permit) };
+        let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(multiplex::MAX_BATCH);
+        Ok(grpc.streaming(handler, request).await)
     }
 
     /// Handles one multiplexed call.
     async fn handle_part(&self, peer: &Peer, region: &str, request: &Part) -> Part {
-        let limit = self.shared.config.limits.call;
-        let answer = async {
+        let call_timeout = self.shared.config.limits.call_timeout;
+        let response = async {
             let name = std::str::from_utf8(&request.tag).unwrap_or_default();
             let method = self
-                .admit(peer, name, region, Kind::Call)
+                .admit(peer, name, region, MethodKind::Call)
                 .inspect_err(|error| self.log_rejection(peer.address, error))?;
-            let result = timeout(limit, self.service.call(peer, method, &request.body)).await;
-            result.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })?
+            let result = timeout(call_timeout, self.service.call(peer, method, &request.body)).await;
+            result.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })?
         };
-        response_part(request.number, answer.await)
+        response_part(request.call_id, response.await)
     }
 
     async fn subscribe(&self, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
-        let method = self.admit_request(&peer, request.headers(), Kind::Subscription)?;
-        let semaphore = if method == Method::NodeWatch { &self.watches } else { &self.streams };
+        let method = self.admit_request(&peer, request.headers(), MethodKind::Subscription)?;
+        let semaphore = if method == Method::NodeWatch { &self.watch_permits } else { &self.stream_permits };
         let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| RpcError::Busy)?;
         let (request, budget_permit) = self.budget(&peer, Some(method)).metered(request);
         let subscribe =
-            Subscribe { service: Arc::clone(&self.service), peer, method, budget_permit, permit: Some(permit) };
-        let mut grpc =
-            Grpc::new(Raw).max_decoding_message_size(method.request_limit()).max_encoding_message_size(MAX_MESSAGE);
-        let opened = timeout(self.shared.config.limits.call, grpc.server_streaming(subscribe, request)).await;
-        opened.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })
+            SubscribeHandler { service: Arc::clone(&self.service), peer, method, budget_permit, permit: Some(permit) };
+        let mut grpc = Grpc::new(RawCodec)
+            .max_decoding_message_size(method.request_limit())
+            .max_encoding_message_size(MAX_MESSAGE);
+        let opened = timeout(self.shared.config.limits.call_timeout, grpc.server_streaming(subscribe, request)).await;
+        opened.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
     }
 
     async fn tunnel(self: &Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
         Self::check_format(request.headers())?;
         let local_region = &self.shared.config.region;
-        let wanted_region = header(request.headers(), wire::REGION);
-        if wanted_region != &**local_region {
+        let target_region = header(request.headers(), wire::REGION_HEADER);
+        if target_region != &**local_region {
             return Err(security_error(format!(
-                "this agent is in region {local_region}, but the caller wants region {wanted_region}: check the \
+                "this agent is in region {local_region}, but the caller wants region {target_region}: check the \
                  caller's region and server addresses"
             )));
         }
-        let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
-        let open = OpenTunnel { dispatcher: Arc::clone(self), peer, permit: Some(permit) };
-        let mut grpc = Grpc::new(Raw).max_decoding_message_size(TUNNEL_MESSAGE);
-        let opened = timeout(self.shared.config.limits.call, grpc.streaming(open, request)).await;
-        opened.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })
+        let permit = Arc::clone(&self.stream_permits).try_acquire_owned().map_err(|_| RpcError::Busy)?;
+        let handler = TunnelHandler { dispatcher: Arc::clone(self), peer, permit: Some(permit) };
+        let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(MAX_TUNNEL_MESSAGE);
+        let opened = timeout(self.shared.config.limits.call_timeout, grpc.streaming(handler, request)).await;
+        opened.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
     }
 }
 
@@ -260,7 +268,7 @@ impl Dispatcher {
 type BudgetPermit = Arc<Mutex<Option<OwnedSemaphorePermit>>>;
 
 /// A request body that reserves its declared size from the budget before it is read.
-struct Metered {
+struct MeteredBody {
     inner: Incoming,
     /// gRPC's message prefix: a flag and the length. The budget is charged once it is complete.
     prefix: Vec<u8>,
@@ -268,12 +276,12 @@ struct Metered {
     budget_permit: BudgetPermit,
 }
 
-const PREFIX: usize = 5;
+const GRPC_PREFIX_SIZE: usize = 5;
 /// Requests up to this size are limited only by the call count, so that an exhausted byte budget cannot block
 /// heartbeats.
 const MAX_UNMETERED: u32 = 64 << 10;
 
-impl HttpBody for Metered {
+impl HttpBody for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -281,10 +289,10 @@ impl HttpBody for Metered {
         let this = self.get_mut();
         let Some(frame) = ready!(Pin::new(&mut this.inner).poll_frame(cx)) else { return Poll::Ready(None) };
         let frame = frame.map_err(|error| Status::unavailable(error.to_string()))?;
-        if this.prefix.len() < PREFIX
+        if this.prefix.len() < GRPC_PREFIX_SIZE
             && let Some(data) = frame.data_ref()
         {
-            this.prefix.extend(data.chunk().iter().take(PREFIX - this.prefix.len()));
+            this.prefix.extend(data.chunk().iter().take(GRPC_PREFIX_SIZE - this.prefix.len()));
             if let [_, a, b, c, d] = *this.prefix {
                 let size = u32::from_be_bytes([a, b, c, d]).min(u32::try_from(MAX_MESSAGE).unwrap_or(u32::MAX));
                 if size > MAX_UNMETERED {
@@ -317,32 +325,32 @@ impl UnaryService<Bytes> for CallHandler {
         let (service, peer, method) = (Arc::clone(&self.service), Arc::clone(&self.peer), self.method);
         let budget_permit = Arc::clone(&self.budget_permit);
         Box::pin(async move {
-            let answer = service.call(&peer, method, request.get_ref()).await;
+            let reply = service.call(&peer, method, request.get_ref()).await;
             drop(budget_permit);
-            answer.map(|bytes| tonic::Response::new(Bytes::from(bytes))).map_err(|error| wire::to_status(&error))
+            reply.map(|bytes| tonic::Response::new(Bytes::from(bytes))).map_err(|error| wire::to_status(&error))
         })
     }
 }
 
-fn response_part(number: u32, answer: Result<Vec<u8>, RpcError>) -> Part {
-    let (tag, body) = match answer {
+fn response_part(call_id: u32, result: Result<Vec<u8>, RpcError>) -> Part {
+    let (tag, body) = match result {
         Ok(bytes) => ("", bytes),
         Err(error) => {
             let (tag, text) = wire::encode_error(&error);
             (tag, text.into_bytes())
         }
     };
-    Part { number, tag: Bytes::from_static(tag.as_bytes()), body: body.into() }
+    Part { call_id, tag: Bytes::from_static(tag.as_bytes()), body: body.into() }
 }
 
-struct OpenCalls {
+struct MultiplexHandler {
     dispatcher: Arc<Dispatcher>,
     peer: Arc<Peer>,
     region: String,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl StreamingService<Bytes> for OpenCalls {
+impl StreamingService<Bytes> for MultiplexHandler {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
     type Future = ResponseFuture<Self::ResponseStream>;
@@ -359,16 +367,17 @@ impl StreamingService<Bytes> for OpenCalls {
                     let Some(part) = part else { return };
                     let method = std::str::from_utf8(&part.tag).ok().and_then(Method::from_name);
                     let Ok(permit) = dispatcher.budget(&peer, method).try_acquire() else {
-                        let _gone = responses.send(response_part(part.number, Err(RpcError::Busy))).await;
+                        let _caller_disconnected =
+                            responses.send(response_part(part.call_id, Err(RpcError::Busy))).await;
                         continue;
                     };
                     let (dispatcher, peer, region) = (Arc::clone(&dispatcher), Arc::clone(&peer), Arc::clone(&region));
                     let responses = responses.clone();
                     drop(tasks.spawn(TaskKind::RpcStream, async move {
                         tokio::select! {
-                            answer = dispatcher.handle_part(&peer, &region, &part) => {
+                            reply = dispatcher.handle_part(&peer, &region, &part) => {
                                 // A caller that does not read its responses must not hold slots for long.
-                                drop(timeout(SEND_TIMEOUT, responses.send(answer)).await);
+                                drop(timeout(SEND_TIMEOUT, responses.send(reply)).await);
                             }
                             // Cancel the call when the caller disconnects, so that it does not dequeue an evaluation
                             // that no worker receives.
@@ -380,14 +389,14 @@ impl StreamingService<Bytes> for OpenCalls {
             }
         }));
         let messages = messages.map(move |bytes| {
-            let _held_while_it_lives = &permit;
+            let _permit_held_by_stream = &permit;
             Ok(bytes)
         });
         Box::pin(std::future::ready(Ok(tonic::Response::new(messages.boxed()))))
     }
 }
 
-struct Subscribe {
+struct SubscribeHandler {
     service: Arc<dyn Service>,
     peer: Arc<Peer>,
     method: Method,
@@ -395,7 +404,7 @@ struct Subscribe {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl ServerStreamingService<Bytes> for Subscribe {
+impl ServerStreamingService<Bytes> for SubscribeHandler {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
     type Future = ResponseFuture<Self::ResponseStream>;
@@ -408,7 +417,7 @@ impl ServerStreamingService<Bytes> for Subscribe {
             drop(budget_permit);
             opened.map_err(|error| wire::to_status(&error))?;
             let messages = ReceiverStream::new(receiver).map(move |bytes| {
-                let _held_while_it_lives = &permit;
+                let _permit_held_by_stream = &permit;
                 Ok(Bytes::from(bytes))
             });
             Ok(tonic::Response::new(messages.boxed()))
@@ -416,19 +425,19 @@ impl ServerStreamingService<Bytes> for Subscribe {
     }
 }
 
-struct OpenTunnel {
+struct TunnelHandler {
     dispatcher: Arc<Dispatcher>,
     peer: Arc<Peer>,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl OpenTunnel {
+impl TunnelHandler {
     async fn open(
         dispatcher: &Dispatcher,
         peer: &Peer,
         mut incoming: Streaming<Bytes>,
     ) -> Result<super::stream::Outgoing, RpcError> {
-        let hello = incoming.message().await.map_err(|status| refused(status.message()))?;
+        let hello = incoming.message().await.map_err(|status| refused_error(status.message()))?;
         let hello: TunnelHello = decode(&hello.unwrap_or_default())?;
         let local_region = &dispatcher.shared.config.region;
         if let Some(identity) = &peer.identity
@@ -447,7 +456,7 @@ impl OpenTunnel {
     }
 }
 
-impl StreamingService<Bytes> for OpenTunnel {
+impl StreamingService<Bytes> for TunnelHandler {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
     type Future = ResponseFuture<Self::ResponseStream>;
@@ -457,7 +466,7 @@ impl StreamingService<Bytes> for OpenTunnel {
             let opened = Self::open(&dispatcher, &peer, request.into_inner()).await;
             let receiver = opened.map_err(|error| wire::to_status(&error))?;
             let messages = ReceiverStream::new(receiver).map(move |bytes| {
-                let _held_while_it_lives = &permit;
+                let _permit_held_by_stream = &permit;
                 Ok(bytes)
             });
             Ok(tonic::Response::new(messages.boxed()))

@@ -37,7 +37,7 @@ impl StreamTunnel {
     }
 }
 
-fn lost(status: &Status) -> io::Error {
+fn to_io_error(status: &Status) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, format!("the tunnel broke: {}", status.message()))
 }
 
@@ -46,13 +46,13 @@ impl AsyncRead for StreamTunnel {
         while self.unread.is_empty() {
             match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
                 Some(Ok(bytes)) => self.unread = bytes,
-                Some(Err(status)) => return Poll::Ready(Err(lost(&status))),
+                Some(Err(status)) => return Poll::Ready(Err(to_io_error(&status))),
                 None => return Poll::Ready(Ok(())),
             }
         }
         let count = self.unread.len().min(buf.remaining());
-        let piece = self.unread.split_to(count);
-        buf.put_slice(piece.chunk());
+        let chunk = self.unread.split_to(count);
+        buf.put_slice(chunk.chunk());
         Poll::Ready(Ok(()))
     }
 }
@@ -61,9 +61,9 @@ impl AsyncWrite for StreamTunnel {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let closed = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the tunnel is closed");
         ready!(self.outgoing.poll_reserve(cx)).map_err(closed)?;
-        let piece = buf.get(..buf.len().min(MAX_CHUNK)).unwrap_or_default();
-        self.outgoing.send_item(Bytes::copy_from_slice(piece)).map_err(closed)?;
-        Poll::Ready(Ok(piece.len()))
+        let chunk = buf.get(..buf.len().min(MAX_CHUNK)).unwrap_or_default();
+        self.outgoing.send_item(Bytes::copy_from_slice(chunk)).map_err(closed)?;
+        Poll::Ready(Ok(chunk.len()))
     }
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

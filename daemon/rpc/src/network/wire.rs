@@ -7,27 +7,27 @@ use tonic::{Code, Status};
 
 use crate::error::RpcError;
 
-pub(crate) const CALL: &str = "/nomadd.Rpc/Call";
+pub(crate) const CALL_PATH: &str = "/nomadd.Rpc/Call";
 /// The multiplexed stream (`multiplex`).
-pub(crate) const CALLS: &str = "/nomadd.Rpc/Calls";
-pub(crate) const SUBSCRIBE: &str = "/nomadd.Rpc/Subscribe";
-pub(crate) const TUNNEL: &str = "/nomadd.Rpc/Tunnel";
+pub(crate) const MULTIPLEX_PATH: &str = "/nomadd.Rpc/Calls";
+pub(crate) const SUBSCRIBE_PATH: &str = "/nomadd.Rpc/Subscribe";
+pub(crate) const TUNNEL_PATH: &str = "/nomadd.Rpc/Tunnel";
 
-pub(crate) const METHOD: &str = "nomadd-method";
+pub(crate) const METHOD_HEADER: &str = "nomadd-method";
 /// The region that the caller wants to reach.
-pub(crate) const REGION: &str = "nomadd-region";
-pub(crate) const FORMAT: &str = "nomadd-format";
+pub(crate) const REGION_HEADER: &str = "nomadd-region";
+pub(crate) const FORMAT_HEADER: &str = "nomadd-format";
 /// The version of the metadata and framing. Payloads have their own format byte.
 pub(crate) const FORMAT_VERSION: &str = "1";
-const ERROR: &str = "nomadd-error";
+const ERROR_HEADER: &str = "nomadd-error";
 /// Error messages are truncated to this many bytes so that they fit into headers.
 const MAX_ERROR_TEXT: usize = 2048;
 
 /// A tonic codec that passes bytes through; `codec` encodes the payloads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Raw;
+pub(crate) struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -39,7 +39,7 @@ impl Codec for Raw {
         Self
     }
 }
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
     fn encode(&mut self, item: Bytes, dst: &mut EncodeBuf<'_>) -> Result<(), Status> {
@@ -48,7 +48,7 @@ impl Encoder for Raw {
         Ok(())
     }
 }
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
@@ -66,10 +66,10 @@ pub(crate) fn encode_error(error: &RpcError) -> (&'static str, String) {
         RpcError::Codec(_) => "codec",
         RpcError::Unreachable
         | RpcError::ConnectionRefused { .. }
-        | RpcError::Silent { .. }
-        | RpcError::Lost { .. }
-        | RpcError::Deadline { .. }
-        | RpcError::Address { .. } => "unreachable",
+        | RpcError::Unresponsive { .. }
+        | RpcError::ConnectionLost { .. }
+        | RpcError::Timeout { .. }
+        | RpcError::Unresolvable { .. } => "unreachable",
     };
     let mut text = match error {
         RpcError::Refused(text) | RpcError::Security { reason: text, .. } => text.clone(),
@@ -77,14 +77,14 @@ pub(crate) fn encode_error(error: &RpcError) -> (&'static str, String) {
         other => other.to_string(),
     };
     if text.len() > MAX_ERROR_TEXT {
-        let cut = (0..=MAX_ERROR_TEXT).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default();
-        text.truncate(cut);
+        let end = (0..=MAX_ERROR_TEXT).rev().find(|index| text.is_char_boundary(*index)).unwrap_or_default();
+        text.truncate(end);
     }
     (tag, text)
 }
 
 /// Decodes an error that another agent sent.
-pub(crate) fn read(tag: &[u8], text: String, address: &str) -> RpcError {
+pub(crate) fn decode_error(tag: &[u8], text: String, address: &str) -> RpcError {
     match tag {
         b"no-leader" => RpcError::NoLeader,
         b"busy" => RpcError::Busy,
@@ -105,12 +105,12 @@ pub(crate) fn to_status(error: &RpcError) -> Status {
         _ => Code::Unavailable,
     };
     let mut status = Status::new(code, text);
-    status.metadata_mut().insert(ERROR, MetadataValue::from_static(tag));
+    status.metadata_mut().insert(ERROR_HEADER, MetadataValue::from_static(tag));
     status
 }
 
 /// The error that another agent sent, or `None` if the status came from the transport.
 pub(crate) fn from_status(status: &Status, address: &str) -> Option<RpcError> {
-    let tag = status.metadata().get(ERROR)?;
-    Some(read(tag.as_bytes(), status.message().to_owned(), address))
+    let tag = status.metadata().get(ERROR_HEADER)?;
+    Some(decode_error(tag.as_bytes(), status.message().to_owned(), address))
 }

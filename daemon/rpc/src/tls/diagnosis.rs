@@ -6,60 +6,60 @@ use nomadd_model::Time;
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
-fn date(time: &UnixTime) -> String {
+fn format_time(time: &UnixTime) -> String {
     Time(i64::try_from(time.as_secs()).unwrap_or(i64::MAX).saturating_mul(1_000_000_000)).to_string()
 }
 
 /// rustls writes a presented name as `DnsName("x")`.
-fn bare(name: &str) -> &str {
-    name.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"')).map_or(name, |(bare, _)| bare)
+fn unquote(name: &str) -> &str {
+    name.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"')).map_or(name, |(unquoted, _)| unquoted)
 }
 
 /// Explains a certificate error. `owner` starts the message: "its" or "the caller's".
-fn certificate(whose: &str, error: &CertificateError) -> String {
+fn explain_certificate_error(owner: &str, error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { not_after, .. } => {
-            let expired = date(not_after);
+            let expired = format_time(not_after);
             format!(
-                "{whose} certificate expired at {expired}: renew its tls.cert_file (nomadctl tls cert create) and reload"
+                "{owner} certificate expired at {expired}: renew its tls.cert_file (nomadctl tls cert create) and reload"
             )
         }
         CertificateError::Expired => {
-            format!("{whose} certificate has expired: renew its tls.cert_file (nomadctl tls cert create) and reload")
+            format!("{owner} certificate has expired: renew its tls.cert_file (nomadctl tls cert create) and reload")
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            let begin = date(not_before);
-            format!("{whose} certificate is not valid before {begin}: check the clocks of both hosts")
+            let valid_from = format_time(not_before);
+            format!("{owner} certificate is not valid before {valid_from}: check the clocks of both hosts")
         }
         CertificateError::NotValidYet => {
-            format!("{whose} certificate is not valid yet: check the clocks of both hosts")
+            format!("{owner} certificate is not valid yet: check the clocks of both hosts")
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             format!(
-                "{whose} certificate was issued by another CA: tls.ca_file must be the CA of all agents of the cluster"
+                "{owner} certificate was issued by another CA: tls.ca_file must be the CA of all agents of the cluster"
             )
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            let presented: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
+            let presented: Vec<&str> = presented.iter().map(|name| unquote(name)).collect();
             let (expected, presented) = (expected.to_str(), presented.join(", "));
             format!(
-                "{whose} certificate is for {presented}, not for {expected}: check the region and its tls.cert_file, \
+                "{owner} certificate is for {presented}, not for {expected}: check the region and its tls.cert_file, \
                  or the address: only servers may be dialled (tls.verify_server_hostname is on)"
             )
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             format!(
-                "{whose} certificate is not valid for both server and client authentication: create it with \
+                "{owner} certificate is not valid for both server and client authentication: create it with \
                  nomadctl tls cert create"
             )
         }
-        CertificateError::Revoked => format!("{whose} certificate was revoked"),
-        other => format!("{whose} certificate is not accepted ({other}): check its tls.cert_file"),
+        CertificateError::Revoked => format!("{owner} certificate was revoked"),
+        other => format!("{owner} certificate is not accepted ({other}): check its tls.cert_file"),
     }
 }
 
 /// Explains an alert from the peer.
-fn alert(alert: AlertDescription) -> String {
+fn explain_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
             "it reports that this agent's certificate has expired: renew tls.cert_file here (nomadctl tls cert \
@@ -92,10 +92,10 @@ fn alert(alert: AlertDescription) -> String {
 pub(super) fn explain_local_certificate_error(error: &webpki::Error, ca: &Path) -> String {
     match error {
         webpki::Error::CertExpired { not_after, .. } => {
-            format!("expired at {}: replace it (nomadctl tls cert create) and reload", date(not_after))
+            format!("expired at {}: replace it (nomadctl tls cert create) and reload", format_time(not_after))
         }
         webpki::Error::CertNotValidYet { not_before, .. } => {
-            format!("is not valid before {}: check this host's clock, and reload", date(not_before))
+            format!("is not valid before {}: check this host's clock, and reload", format_time(not_before))
         }
         webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
             format!(
@@ -113,15 +113,15 @@ pub(super) fn explain_local_certificate_error(error: &webpki::Error, ca: &Path) 
 /// Explains a handshake error on the dialing side.
 pub(crate) fn explain_dialer_error(error: &Error) -> String {
     match error {
-        Error::InvalidCertificate(error) => certificate("its", error),
-        Error::AlertReceived(description) => alert(*description),
-        Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => not_tls(),
+        Error::InvalidCertificate(error) => explain_certificate_error("its", error),
+        Error::AlertReceived(description) => explain_alert(*description),
+        Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => not_tls_message(),
         other => format!("the TLS handshake failed ({other}): check the tls blocks of both agents"),
     }
 }
 
 /// The message for a peer that does not use TLS.
-pub(crate) fn not_tls() -> String {
+pub(crate) fn not_tls_message() -> String {
     "it does not use TLS on this port: set tls { rpc = true } there, too (or tls.rpc_upgrade_mode while the cluster \
      migrates to TLS), or check that this is its RPC port"
         .to_owned()
@@ -130,7 +130,7 @@ pub(crate) fn not_tls() -> String {
 /// Explains a handshake error on the listening side. Returns a rate-limiting key and the message.
 pub(crate) fn explain_listener_error(error: &Error) -> (&'static str, String) {
     match error {
-        Error::InvalidCertificate(error) => ("certificate", certificate("the caller's", error)),
+        Error::InvalidCertificate(error) => ("certificate", explain_certificate_error("the caller's", error)),
         Error::NoCertificatesPresented => {
             ("no certificate", "the caller presents no certificate: set tls.cert_file and tls.key_file there".to_owned())
         }

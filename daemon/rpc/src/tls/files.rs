@@ -8,11 +8,11 @@ use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The size limit of a certificate or key file, in bytes. A distribution's whole CA bundle is a twentieth of it.
-const MAX_FILE: u64 = 4 << 20;
+const MAX_FILE_SIZE: u64 = 4 << 20;
 
 /// The allowed TLS versions and cipher suites.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsRules {
+pub struct TlsPolicy {
     /// The minimum version (`tls.tls_min_version`). RPC always uses TLS 1.3.
     pub min_version: MinTlsVersion,
     /// The allowed suites by IANA name (`tls.tls_cipher_suites`). Empty allows all of `cipher_suites`.
@@ -39,7 +39,7 @@ pub struct TlsFiles {
     /// Its private key, PEM (`tls.key_file`).
     pub key: PathBuf,
     /// The allowed versions and cipher suites.
-    pub rules: TlsRules,
+    pub policy: TlsPolicy,
 }
 
 /// An error loading the TLS files.
@@ -57,20 +57,20 @@ pub enum TlsError {
         source: PemError,
     },
     /// A file that lacks the expected PEM section.
-    #[error("{setting} {file:?} holds no {what}{hint}")]
-    Empty {
+    #[error("{setting} {file:?} holds no {section}{hint}")]
+    MissingSection {
         /// The setting that names it.
         setting: &'static str,
         /// The file.
         file: PathBuf,
         /// What is missing.
-        what: &'static str,
+        section: &'static str,
         /// The likely cause with a leading separator, or "".
         hint: &'static str,
     },
     /// Certificates of a CA that cannot be used.
     #[error("tls.ca_file {file:?} cannot be used")]
-    Roots {
+    InvalidRoots {
         /// The file.
         file: PathBuf,
         /// The underlying error.
@@ -79,7 +79,7 @@ pub enum TlsError {
     },
     /// A CA certificate that is invalid.
     #[error("tls.ca_file {file:?} holds a certificate that cannot be used")]
-    Root {
+    InvalidRoot {
         /// The file.
         file: PathBuf,
         /// The underlying error.
@@ -97,7 +97,7 @@ pub enum TlsError {
     },
     /// A certificate that other agents would reject.
     #[error("tls.cert_file {file:?} {reason}")]
-    Refused {
+    Rejected {
         /// The file.
         file: PathBuf,
         /// The reason and the remedy, worded to follow the file name.
@@ -107,7 +107,7 @@ pub enum TlsError {
     #[error(
         "tls.tls_cipher_suites has no suite of TLS 1.2 for the {kind} key in tls.key_file {file:?}: add one, such as {example}, or set tls.tls_min_version = \"tls13\""
     )]
-    Suites {
+    NoUsableSuite {
         /// The file.
         file: PathBuf,
         /// `RSA` or `ECDSA`.
@@ -124,7 +124,7 @@ pub enum TlsError {
 }
 
 /// The parsed contents of the files.
-pub(crate) struct Material {
+pub(crate) struct KeyMaterial {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
@@ -133,7 +133,7 @@ pub(crate) struct Material {
 /// Reads a PEM file and undoes what editors and copying do to one: UTF-16, byte order marks (`cat` puts them in the
 /// middle of a bundle), indentation and no-break spaces.
 fn read_pem(setting: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
-    let bytes = nomadd_fs::read_bytes(file, MAX_FILE).map_err(|error| TlsError::File {
+    let bytes = nomadd_fs::read_bytes(file, MAX_FILE_SIZE).map_err(|error| TlsError::File {
         setting,
         file: file.to_owned(),
         source: PemError::Io(error.into()),
@@ -163,25 +163,32 @@ fn certificates(setting: &'static str, file: &Path) -> Result<Vec<CertificateDer
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let found = found.map_err(|source| TlsError::File { setting, file: file.to_owned(), source })?;
     if found.is_empty() {
-        return Err(TlsError::Empty { setting, file: file.to_owned(), what: "certificate", hint: hint(&pem) });
+        return Err(TlsError::MissingSection {
+            setting,
+            file: file.to_owned(),
+            section: "certificate",
+            hint: hint(&pem),
+        });
     }
     Ok(found)
 }
 
 impl TlsFiles {
-    pub(crate) fn load(&self) -> Result<Material, TlsError> {
+    pub(crate) fn load(&self) -> Result<KeyMaterial, TlsError> {
         let mut roots = RootCertStore::empty();
         for root in certificates("tls.ca_file", &self.ca)? {
-            roots.add(root).map_err(|source| TlsError::Root { file: self.ca.clone(), source })?;
+            roots.add(root).map_err(|source| TlsError::InvalidRoot { file: self.ca.clone(), source })?;
         }
         let chain = certificates("tls.cert_file", &self.cert)?;
         let setting = "tls.key_file";
         let (pem, file) = (read_pem(setting, &self.key)?, self.key.clone());
         let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|source| match source {
-            PemError::NoItemsFound => TlsError::Empty { setting, file, what: "private key", hint: hint(&pem) },
+            PemError::NoItemsFound => {
+                TlsError::MissingSection { setting, file, section: "private key", hint: hint(&pem) }
+            }
             source => TlsError::File { setting, file, source },
         })?;
-        Ok(Material { roots: Arc::new(roots), chain, key })
+        Ok(KeyMaterial { roots: Arc::new(roots), chain, key })
     }
 }
 
@@ -198,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn pem_is_read_however_it_was_saved() {
+    fn pem_is_read_in_any_encoding_and_line_ending() {
         let twice = PEM.repeat(2);
         let expected = vec![CertificateDer::from(vec![1, 2, 3]); 2];
         for content in [
@@ -214,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_format_is_named() {
+    fn error_names_the_wrong_format() {
         for (content, cause) in [
             (&b"\x30\x82\x01\x0a\x00"[..], "DER"),
             (PEM.replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY").as_bytes(), "passphrase"),

@@ -9,9 +9,9 @@ use rustls::pki_types::UnixTime;
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::diagnosis::explain_local_certificate_error;
-use super::files::{Material, TlsError, TlsFiles};
-use super::names::{CertificateRole, certificate_role, names};
-use super::rules;
+use super::files::{KeyMaterial, TlsError, TlsFiles};
+use super::names::{CertificateRole, certificate_role, dns_names};
+use super::policy;
 use crate::peer::{Identity, Role};
 
 /// How far the issuer's clock may be ahead of this host's.
@@ -28,15 +28,15 @@ pub(crate) struct LocalIdentity {
 
 impl LocalIdentity {
     /// Returns an error that says why other agents would reject the certificate at time `now`.
-    pub(super) fn check(&self, files: &TlsFiles, material: &Material, now: UnixTime) -> Result<(), TlsError> {
+    pub(super) fn check(&self, files: &TlsFiles, material: &KeyMaterial, now: UnixTime) -> Result<(), TlsError> {
         let Some((certificate, intermediates)) = material.chain.split_first() else { return Ok(()) };
-        let refused = |reason: String| TlsError::Refused { file: files.cert.clone(), reason };
+        let rejected_error = |reason: String| TlsError::Rejected { file: files.cert.clone(), reason };
         let Identity { role, region } = &self.identity;
 
         let is_server = *role == Role::Server;
         // A single server makes no calls, so it may have an HTTPS-only certificate from a public CA.
         let is_caller = !is_server || self.check_name;
-        let provider = rules::provider(&files.rules);
+        let provider = policy::provider(&files.policy);
         let verify_at = |now: UnixTime, usage: KeyUsage| -> Result<(), webpki::Error> {
             let certificate = EndEntityCert::try_from(certificate)?;
             let algorithms = provider.signature_verification_algorithms.all;
@@ -49,18 +49,18 @@ impl LocalIdentity {
                 let skewed = Duration::from_secs(now.as_secs()).saturating_add(MAX_CLOCK_SKEW);
                 verify_at(UnixTime::since_unix_epoch(skewed), usage)
             }
-            verdict => verdict,
+            result => result,
         };
         let usages = [is_server.then(KeyUsage::server_auth), is_caller.then(KeyUsage::client_auth)];
         usages
             .into_iter()
             .flatten()
             .try_for_each(verify)
-            .map_err(|error| refused(explain_local_certificate_error(&error, &files.ca)))?;
+            .map_err(|error| rejected_error(explain_local_certificate_error(&error, &files.ca)))?;
 
-        let names = names(certificate);
+        let names = dns_names(certificate);
         // Listeners enforce an agent name in a certificate even if `verify_server_hostname` is off.
-        let is_refused = match certificate_role(&names, region) {
+        let is_rejected = match certificate_role(&names, region) {
             // A server may do all that a client may.
             CertificateRole::Agent(found) => {
                 found.region != *region || (found.role != *role && found.role != Role::Server)
@@ -68,9 +68,9 @@ impl LocalIdentity {
             CertificateRole::Cli => true,
             CertificateRole::Unrecognized => self.check_name,
         };
-        if is_refused {
+        if is_rejected {
             let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
-            return Err(refused(format!(
+            return Err(rejected_error(format!(
                 "is for {names}, not for {role}.{region}.nomad: create it with nomadctl tls cert create -{role} \
                  -region {region}"
             )));
@@ -88,10 +88,10 @@ mod tests {
     use rustls::pki_types::PrivatePkcs8KeyDer;
 
     use super::*;
-    use crate::tls::TlsRules;
+    use crate::tls::TlsPolicy;
 
     #[test]
-    fn a_certificate_may_begin_a_little_after_this_hosts_time() {
+    fn certificate_valid_slightly_in_the_future_is_accepted() {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "A CA");
@@ -105,16 +105,16 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let chain = vec![params.signed_by(&key, &issuer).unwrap().der().clone()];
         let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-        let material = Material { roots: Arc::new(roots), chain, key };
+        let material = KeyMaterial { roots: Arc::new(roots), chain, key };
 
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(Into::into);
-        let files = TlsFiles { ca, cert, key, rules: TlsRules::default() };
+        let files = TlsFiles { ca, cert, key, policy: TlsPolicy::default() };
         let local =
             LocalIdentity { identity: Identity { role: Role::Client, region: "global".into() }, check_name: true };
         let check = |time: u64| local.check(&files, &material, UnixTime::since_unix_epoch(Duration::from_secs(time)));
-        let begin = 1_577_836_800;
-        check(begin - 300).unwrap();
-        let error = check(begin - 301).unwrap_err().to_string();
+        let not_before = 1_577_836_800;
+        check(not_before - 300).unwrap();
+        let error = check(not_before - 301).unwrap_err().to_string();
         assert!(error.contains("is not valid before 2020-01-01T00:00:00Z"), "{error}");
     }
 }

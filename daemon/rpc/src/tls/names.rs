@@ -17,7 +17,7 @@ pub(crate) enum CertificateRole {
 }
 
 /// The DNS names of a certificate; empty if it cannot be parsed.
-pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(crate) fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     webpki::EndEntityCert::try_from(certificate)
         .map(|certificate| certificate.valid_dns_names().map(str::to_owned).collect())
         .unwrap_or_default()
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stand_for_a_role_and_a_region() {
+    fn names_map_to_a_role_and_a_region() {
         let check = |names: &[&str], expected: CertificateRole| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             assert_eq!(certificate_role(&names, "global"), expected, "{names:?}");

@@ -45,7 +45,7 @@ fn header(name: &str, value: &str) -> Vec<u8> {
 }
 
 /// The headers of a call.
-fn call(stream: u32, path: &str) -> Vec<u8> {
+fn call_headers(stream: u32, path: &str) -> Vec<u8> {
     let mut headers = Vec::new();
     for (name, value) in [
         (":method", "POST"),
@@ -65,46 +65,48 @@ fn call(stream: u32, path: &str) -> Vec<u8> {
 
 /// A call that claims a message of 64 MiB and sends a few bytes of it.
 fn call_with_false_length(stream: u32) -> Vec<u8> {
-    [call(stream, "/nomadd.Rpc/Call"), frame(0, 0, stream, &[0, 4, 0, 0, 0, 1, 2, 3])].concat()
+    [call_headers(stream, "/nomadd.Rpc/Call"), frame(0, 0, stream, &[0, 4, 0, 0, 0, 1, 2, 3])].concat()
 }
 
 /// A multiplexed stream: unknown methods, then a part whose length exceeds its message.
-fn broken_calls(stream: u32) -> Vec<u8> {
+fn malformed_multiplexed_calls(stream: u32) -> Vec<u8> {
     let unknown = [0, 0, 0, 1, 1, b'x', 0, 0, 0, 0].repeat(50);
     let message = [&unknown, [0, 0, 0, 2, 9, b'y'].as_slice()].concat();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let data = [&[0], length.as_slice(), &message].concat();
-    [call(stream, "/nomadd.Rpc/Calls"), frame(0, 0, stream, &data)].concat()
+    [call_headers(stream, "/nomadd.Rpc/Calls"), frame(0, 0, stream, &data)].concat()
 }
 
 /// The bytes of a hostile connection, different for each number.
 fn hostile_bytes(number: u32) -> Vec<u8> {
-    let mut noise = number.wrapping_mul(2_654_435_761).wrapping_add(1);
+    let mut rng_state = number.wrapping_mul(2_654_435_761).wrapping_add(1);
     let mut random = |count: usize| -> Vec<u8> {
         (0..count)
             .map(|_| {
-                noise ^= noise << 13;
-                noise ^= noise >> 17;
-                noise ^= noise << 5;
-                noise.to_le_bytes()[0]
+                rng_state ^= rng_state << 13;
+                rng_state ^= rng_state >> 17;
+                rng_state ^= rng_state << 5;
+                rng_state.to_le_bytes()[0]
             })
             .collect()
     };
-    let with = |parts: &[&[u8]]| parts.concat();
+    let join = |parts: &[&[u8]]| parts.concat();
     match number % 11 {
         0 => random(4096),
-        1 => with(&[&[0x16], &random(4096)]),
-        2 => with(&[&[0x16, 3, 1, 0xff, 0xff], &random(4096)]),
-        3 => with(&[PREFACE, &random(4096)]),
-        4 => with(&[PREFACE, SETTINGS, &frame(1, 4, 1, &random(512))]),
-        5 => with(&[PREFACE, SETTINGS, &frame(1, 0, 1, &vec![0; 16_000]), &frame(9, 0, 1, &vec![0; 16_000])]),
+        1 => join(&[&[0x16], &random(4096)]),
+        2 => join(&[&[0x16, 3, 1, 0xff, 0xff], &random(4096)]),
+        3 => join(&[PREFACE, &random(4096)]),
+        4 => join(&[PREFACE, SETTINGS, &frame(1, 4, 1, &random(512))]),
+        5 => join(&[PREFACE, SETTINGS, &frame(1, 0, 1, &vec![0; 16_000]), &frame(9, 0, 1, &vec![0; 16_000])]),
         6 => (0..200)
-            .fold(with(&[PREFACE, SETTINGS]), |bytes, number| [bytes, call_with_false_length(number * 2 + 1)].concat()),
+            .fold(join(&[PREFACE, SETTINGS]), |bytes, number| [bytes, call_with_false_length(number * 2 + 1)].concat()),
         7 => {
-            (0..500).fold(with(&[PREFACE, SETTINGS]), |bytes, _| [bytes, frame(4, 0, 0, &[0, 3, 0, 0, 0, 1])].concat())
+            (0..500).fold(join(&[PREFACE, SETTINGS]), |bytes, _| [bytes, frame(4, 0, 0, &[0, 3, 0, 0, 0, 1])].concat())
         }
-        8 => (0..500).fold(with(&[PREFACE, SETTINGS]), |bytes, _| [bytes, frame(6, 0, 0, &[7; 8])].concat()),
-        9 => (0..50).fold(with(&[PREFACE, SETTINGS]), |bytes, number| [bytes, broken_calls(number * 2 + 1)].concat()),
+        8 => (0..500).fold(join(&[PREFACE, SETTINGS]), |bytes, _| [bytes, frame(6, 0, 0, &[7; 8])].concat()),
+        9 => (0..50).fold(join(&[PREFACE, SETTINGS]), |bytes, number| {
+            [bytes, malformed_multiplexed_calls(number * 2 + 1)].concat()
+        }),
         _ => b"GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_vec(),
     }
 }
@@ -113,54 +115,58 @@ async fn attack(address: SocketAddr, number: u32) {
     let Ok(mut stream) = TcpStream::connect(address).await else { return };
     let sent = tokio::time::timeout(std::time::Duration::from_secs(5), stream.write_all(&hostile_bytes(number))).await;
     if number.is_multiple_of(3) && matches!(sent, Ok(Ok(()))) {
-        let mut answer = [0; 4096];
-        drop(tokio::time::timeout(std::time::Duration::from_millis(20), stream.read(&mut answer)).await);
+        let mut response = [0; 4096];
+        drop(tokio::time::timeout(std::time::Duration::from_millis(20), stream.read(&mut response)).await);
     }
 }
 
 /// How long each listener is attacked; `make hostile` runs for minutes.
-fn seconds() -> std::time::Duration {
+fn attack_duration() -> std::time::Duration {
     let seconds = std::env::var("HOSTILE_SECONDS").ok().and_then(|text| text.parse().ok());
     std::time::Duration::from_secs(seconds.unwrap_or(0) / 2)
 }
 
-async fn withstands(listener: NetworkConfig, dialing: NetworkConfig) {
+async fn assert_withstands_attack(listener: NetworkConfig, dialer: NetworkConfig) {
     let listener = EchoServer::start(listener).await;
-    let mut before = 0;
-    let end = std::time::Instant::now() + seconds();
+    let mut baseline = 0;
+    let end = std::time::Instant::now() + attack_duration();
     let mut round = 0;
     while round < 5 || std::time::Instant::now() < end {
         for batch in 0..10 {
-            let numbers = (0..20).map(|number| attack(listener.address, round * 200 + batch * 20 + number));
-            futures_util::future::join_all(numbers).await;
+            let attacks = (0..20).map(|number| attack(listener.address, round * 200 + batch * 20 + number));
+            futures_util::future::join_all(attacks).await;
         }
-        let connection = dial(dialing.clone(), listener.address);
+        let connection = dial(dialer.clone(), listener.address);
         assert!(echo_call(&*connection).await.is_ok(), "after round {round}");
         // Drain the record, so that the test's own memory does not count as growth of the listener.
         let served = listener.echo.peers.lock().unwrap().drain(..).count();
         assert_eq!(served, 1, "a call of the hostile peer was served in round {round}");
         if round == 0 {
-            before = resident_bytes();
+            baseline = resident_bytes();
         }
         round += 1;
     }
-    let grown = resident_bytes().saturating_sub(before);
-    println!("rpc: {} hostile connections, grown by {} KiB", round * 200, grown / 1024);
-    assert!(grown <= 5 << 20, "the listener grew by {grown} bytes");
+    let growth = resident_bytes().saturating_sub(baseline);
+    println!("rpc: {} hostile connections, grown by {} KiB", round * 200, growth / 1024);
+    assert!(growth <= 5 << 20, "the listener grew by {growth} bytes");
 }
 
 #[tokio::test]
-async fn garbage_does_no_harm() {
-    withstands(with_short_timeouts(NetworkConfig::plain("global")), NetworkConfig::plain("global")).await;
+async fn listener_survives_malformed_input_without_growing() {
+    assert_withstands_attack(
+        with_short_timeouts(NetworkConfig::plaintext("global")),
+        NetworkConfig::plaintext("global"),
+    )
+    .await;
     let ca = Ca::new();
     let config = |files| NetworkConfig::with_tls("global", files);
-    withstands(with_short_timeouts(config(ca.server())), config(ca.client())).await;
-    connections_of_one_address_are_bounded().await;
+    assert_withstands_attack(with_short_timeouts(config(ca.server())), config(ca.client())).await;
+    assert_connections_per_address_are_bounded().await;
 }
 
-async fn connections_of_one_address_are_bounded() {
-    let limits = Limits { connections_per_address: 3, ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+async fn assert_connections_per_address_are_bounded() {
+    let limits = Limits { max_connections_per_address: 3, ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
     let mut idle = Vec::new();
     for _ in 0..3 {
         let mut stream = TcpStream::connect(listener.address).await.unwrap();
@@ -168,7 +174,7 @@ async fn connections_of_one_address_are_bounded() {
         stream.read_u8().await.unwrap();
         idle.push(stream);
     }
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let error = echo_call(&*connection).await.unwrap_err();
     assert!(matches!(error, nomadd_rpc::RpcError::Busy), "{error:?}");
     drop(idle);

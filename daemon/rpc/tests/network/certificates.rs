@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use nomadd_rpc::{TlsFiles, TlsRules};
+use nomadd_rpc::{TlsFiles, TlsPolicy};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -55,7 +55,7 @@ impl Ca {
             ca: self.path("ca.pem"),
             cert: write(format!("{file}.pem"), certificate.pem()),
             key: write(format!("{file}-key.pem"), key.serialize_pem()),
-            rules: TlsRules::default(),
+            policy: TlsPolicy::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nomadd_rpc::{
-    Class, Connection, Limits, Method, Network, NetworkConfig, Peer, RpcError, RpcListener, Service, Tunnel,
+    Connection, Limits, Method, Network, NetworkConfig, Peer, RpcError, RpcListener, Service, TrafficClass, Tunnel,
     TunnelHello, encode,
 };
 use nomadd_runtime::{Runtime, TaskKind};
@@ -109,10 +109,10 @@ pub struct EchoServer {
 
 /// Both ends are in this process and stall together, which must not trigger a timeout.
 fn with_long_timeouts(mut config: NetworkConfig) -> NetworkConfig {
-    let usual = Limits::default();
-    let Limits { silence, handshake, .. } = &mut config.limits;
-    for (limit, usual) in [(silence, usual.silence), (handshake, usual.handshake)] {
-        if *limit == usual {
+    let defaults = Limits::default();
+    let Limits { read_timeout, handshake_timeout, .. } = &mut config.limits;
+    for (limit, defaults) in [(read_timeout, defaults.read_timeout), (handshake_timeout, defaults.handshake_timeout)] {
+        if *limit == defaults {
             *limit = Duration::from_secs(60);
         }
     }
@@ -137,7 +137,7 @@ impl EchoServer {
         listener.serve(&network, Arc::new(SpawningService(Arc::clone(&echo))), &runtime);
         Self { address, echo, network, runtime }
     }
-    pub fn peer(&self) -> Peer {
+    pub fn last_peer(&self) -> Peer {
         self.echo.peers.lock().unwrap().last().unwrap().clone()
     }
     pub async fn stop(self) -> SocketAddr {
@@ -153,16 +153,16 @@ pub fn dialer(config: NetworkConfig) -> Network {
 
 /// Connects a new dialing agent to an address.
 pub fn dial(config: NetworkConfig, address: SocketAddr) -> Arc<dyn Connection> {
-    dialer(config).to(&address.to_string(), Class::Calls)
+    dialer(config).connection(&address.to_string(), TrafficClass::Calls)
 }
 
 /// Limits that detect a dead peer quickly but tolerate a briefly overloaded machine.
 pub fn with_short_timeouts(config: NetworkConfig) -> NetworkConfig {
     let limits = Limits {
-        ping: Duration::from_millis(500),
-        silence: Duration::from_secs(4),
-        connect: Duration::from_secs(10),
-        handshake: Duration::from_secs(4),
+        ping_interval: Duration::from_millis(500),
+        read_timeout: Duration::from_secs(4),
+        connect_timeout: Duration::from_secs(10),
+        handshake_timeout: Duration::from_secs(4),
         ..Limits::default()
     };
     NetworkConfig { limits, ..config }
@@ -178,15 +178,15 @@ pub async fn echo_call(connection: &dyn Connection) -> Result<Vec<u8>, RpcError>
 pub struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
 impl LogCapture {
-    pub fn listen() -> (Self, tracing::subscriber::DefaultGuard) {
-        let logged = Self::default();
-        let writer = logged.clone();
+    pub fn start() -> (Self, tracing::subscriber::DefaultGuard) {
+        let capture = Self::default();
+        let writer = capture.clone();
         let subscriber = tracing_subscriber::fmt()
             .with_ansi(false)
             .with_max_level(tracing::Level::WARN)
             .with_writer(move || writer.clone())
             .finish();
-        (logged, tracing::subscriber::set_default(subscriber))
+        (capture, tracing::subscriber::set_default(subscriber))
     }
     pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()

@@ -4,7 +4,7 @@
 
 mod certificates;
 mod harness;
-mod refusals;
+mod peer_failures;
+mod rejections;
 mod reload;
-mod silence;
 mod traffic;

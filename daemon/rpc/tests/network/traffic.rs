@@ -1,14 +1,14 @@
 //! Calls, subscriptions and tunnels, with and without TLS; error propagation; limits.
 
-use nomadd_rpc::{Class, Connection, Limits, Method, NetworkConfig, Role, RpcError, TunnelHello};
+use nomadd_rpc::{Connection, Limits, Method, NetworkConfig, Role, RpcError, TrafficClass, TunnelHello};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::certificates::Ca;
 use crate::harness::{EchoServer, dial, dialer, echo_call};
 
-async fn everything_works(listener: NetworkConfig, dialing: NetworkConfig) -> EchoServer {
+async fn assert_all_traffic_works(listener: NetworkConfig, dialer_config: NetworkConfig) -> EchoServer {
     let listener = EchoServer::start(listener).await;
-    let connection = dial(dialing, listener.address);
+    let connection = dial(dialer_config, listener.address);
     assert_eq!(echo_call(&*connection).await.unwrap(), b"hello");
 
     let mut updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
@@ -36,24 +36,25 @@ async fn everything_works(listener: NetworkConfig, dialing: NetworkConfig) -> Ec
 
 #[tokio::test]
 async fn calls_subscriptions_and_tunnels_work_without_tls() {
-    let listener = everything_works(NetworkConfig::plain("global"), NetworkConfig::plain("global")).await;
-    assert!(listener.peer().identity.is_none());
+    let listener =
+        assert_all_traffic_works(NetworkConfig::plaintext("global"), NetworkConfig::plaintext("global")).await;
+    assert!(listener.last_peer().identity.is_none());
 }
 
 #[tokio::test]
-async fn calls_subscriptions_and_tunnels_work_with_tls_and_say_who_calls() {
+async fn calls_subscriptions_and_tunnels_work_with_tls_and_identify_the_peer() {
     let ca = Ca::new();
     let config = |files| NetworkConfig::with_tls("global", files);
-    let listener = everything_works(config(ca.server()), config(ca.client())).await;
-    let identity = listener.peer().identity.unwrap();
+    let listener = assert_all_traffic_works(config(ca.server()), config(ca.client())).await;
+    let identity = listener.last_peer().identity.unwrap();
     assert_eq!((identity.role, &*identity.region), (Role::Client, "global"));
-    assert!(listener.peer().address.port() > 0);
+    assert!(listener.last_peer().address.port() > 0);
 }
 
 #[tokio::test]
-async fn tunnels_that_nobody_reads_hold_up_nothing_else() {
-    let listener = EchoServer::start(NetworkConfig::plain("global")).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+async fn unread_tunnels_do_not_block_other_traffic() {
+    let listener = EchoServer::start(NetworkConfig::plaintext("global")).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let mut tunnels = Vec::new();
     for _ in 0..40 {
         tunnels.push(connection.tunnel(TunnelHello::Http).await.unwrap());
@@ -67,9 +68,9 @@ async fn tunnels_that_nobody_reads_hold_up_nothing_else() {
 }
 
 #[tokio::test]
-async fn errors_arrive_as_they_were_sent() {
-    let listener = EchoServer::start(NetworkConfig::plain("global")).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+async fn errors_round_trip() {
+    let listener = EchoServer::start(NetworkConfig::plaintext("global")).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let error = connection.call(Method::NodeRegister, Vec::new()).await.unwrap_err();
     assert!(matches!(&error, RpcError::Refused(text) if text == "not you\n — really"), "{error:?}");
     let error = connection.call(Method::ReadIndex, Vec::new()).await.unwrap_err();
@@ -83,8 +84,8 @@ async fn errors_arrive_as_they_were_sent() {
 
 #[tokio::test]
 async fn messages_of_the_largest_size_pass_and_larger_ones_are_refused() {
-    let listener = EchoServer::start(NetworkConfig::plain("global")).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+    let listener = EchoServer::start(NetworkConfig::plaintext("global")).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let largest = vec![7_u8; nomadd_rpc::MAX_MESSAGE];
     assert!(connection.call(Method::RaftAppend, largest.clone()).await.unwrap() == largest);
     let error = connection.call(Method::NodeHeartbeat, largest).await.unwrap_err();
@@ -93,13 +94,14 @@ async fn messages_of_the_largest_size_pass_and_larger_ones_are_refused() {
 }
 
 #[tokio::test]
-async fn too_many_calls_are_told_that_the_server_is_busy() {
-    let limits = |calls_per_connection, calls| Limits { calls_per_connection, calls, ..Limits::default() };
-    let config = |limits| NetworkConfig { limits, ..NetworkConfig::plain("global") };
+async fn calls_beyond_the_limit_fail_as_busy() {
+    let limits =
+        |max_calls_per_connection, max_calls| Limits { max_calls_per_connection, max_calls, ..Limits::default() };
+    let config = |limits| NetworkConfig { limits, ..NetworkConfig::plaintext("global") };
     let listener = EchoServer::start(config(limits(1024, 3))).await;
     // The listener's bound, then the dialer's.
-    for dialing in [limits(1024, 0), limits(3, 0)] {
-        let connection = dial(config(dialing), listener.address);
+    for dialer_config in [limits(1024, 0), limits(3, 0)] {
+        let connection = dial(config(dialer_config), listener.address);
         let slow = || connection.call(Method::NodeEvents, Vec::new());
         let fourth = async {
             while !matches!(echo_call(&*connection).await, Err(RpcError::Busy)) {
@@ -116,16 +118,16 @@ async fn too_many_calls_are_told_that_the_server_is_busy() {
 /// Makes concurrent calls until a multiplexed stream is open.
 async fn open_multiplexer(connection: &dyn Connection) {
     for _ in 0..20 {
-        let all = futures_util::future::join_all((0..16).map(|_| echo_call(connection))).await;
-        assert!(all.iter().all(Result::is_ok), "{all:?}");
+        let results = futures_util::future::join_all((0..16).map(|_| echo_call(connection))).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
 }
 
 #[tokio::test]
-async fn many_small_calls_share_a_stream_and_each_gets_its_own_answer() {
-    let few = Limits { calls_per_connection: 16, ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig { limits: few, ..NetworkConfig::plain("global") }).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+async fn multiplexed_calls_each_get_their_own_response() {
+    let low_limits = Limits { max_calls_per_connection: 16, ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig { limits: low_limits, ..NetworkConfig::plaintext("global") }).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     open_multiplexer(&*connection).await;
     listener.echo.peers.lock().unwrap().clear();
     // Without multiplexing only 32 would get through, which is this listener's stream limit.
@@ -135,9 +137,9 @@ async fn many_small_calls_share_a_stream_and_each_gets_its_own_answer() {
             tokio::task::yield_now().await;
         }
         let text = |number: u32| format!("call {number}").into_bytes();
-        let all = (0..200).map(|number| connection.call(Method::NodeHeartbeat, text(number)));
-        for (number, answer) in (0..).zip(futures_util::future::join_all(all).await) {
-            assert_eq!(answer.unwrap(), text(number));
+        let results = (0..200).map(|number| connection.call(Method::NodeHeartbeat, text(number)));
+        for (number, response) in (0..).zip(futures_util::future::join_all(results).await) {
+            assert_eq!(response.unwrap(), text(number));
         }
         let error = connection.call(Method::NodeRegister, Vec::new()).await.unwrap_err();
         assert!(matches!(&error, RpcError::Refused(text) if text == "not you\n — really"), "{error:?}");
@@ -154,7 +156,7 @@ async fn many_small_calls_share_a_stream_and_each_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn calls_that_share_a_stream_are_refused_like_those_that_have_their_own() {
+async fn multiplexed_calls_are_subject_to_role_checks() {
     let ca = Ca::new();
     let config = |files| NetworkConfig::with_tls("global", files);
     let listener = EchoServer::start(config(ca.server())).await;
@@ -162,50 +164,50 @@ async fn calls_that_share_a_stream_are_refused_like_those_that_have_their_own() 
     open_multiplexer(&*connection).await;
     listener.echo.peers.lock().unwrap().clear();
     let calls = (0..32).map(|_| connection.call(Method::EvaluationDequeue, Vec::new()));
-    for answer in futures_util::future::join_all(calls).await {
-        assert!(matches!(answer, Err(RpcError::Security { .. })), "{answer:?}");
+    for response in futures_util::future::join_all(calls).await {
+        assert!(matches!(response, Err(RpcError::Security { .. })), "{response:?}");
     }
     assert!(listener.echo.peers.lock().unwrap().is_empty(), "the service saw a call");
 }
 
 #[tokio::test]
-async fn calls_that_share_a_stream_learn_at_once_that_the_agent_stopped() {
-    let listener = EchoServer::start(NetworkConfig::plain("global")).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+async fn multiplexed_calls_fail_immediately_when_the_peer_stops() {
+    let listener = EchoServer::start(NetworkConfig::plaintext("global")).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     open_multiplexer(&*connection).await;
     let slow = futures_util::future::join_all((0..50).map(|_| connection.call(Method::NodeEvents, Vec::new())));
     let (slow, address) = tokio::join!(slow, listener.stop());
-    for answer in slow {
-        let error = answer.unwrap_err();
-        assert!(error.is_transient() && error.may_have_happened(), "{error:?}");
+    for response in slow {
+        let error = response.unwrap_err();
+        assert!(error.is_transient() && error.may_have_taken_effect(), "{error:?}");
     }
-    let again = EchoServer::start_at(NetworkConfig::plain("global"), address).await;
+    let restarted = EchoServer::start_at(NetworkConfig::plaintext("global"), address).await;
     open_multiplexer(&*connection).await;
-    drop(again);
+    drop(restarted);
 }
 
 #[tokio::test]
-async fn an_agent_that_opens_no_stream_for_them_gets_small_calls_alone() {
-    let limits = Limits { streams: 0, ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
-    open_multiplexer(&*dial(NetworkConfig::plain("global"), listener.address)).await;
+async fn calls_fall_back_to_separate_streams_if_multiplexing_is_rejected() {
+    let limits = Limits { max_streams: 0, ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
+    open_multiplexer(&*dial(NetworkConfig::plaintext("global"), listener.address)).await;
 }
 
 #[tokio::test]
-async fn large_requests_beyond_the_budget_are_told_that_the_server_is_busy() {
-    let limits = Limits { request_bytes: 4 << 20, ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+async fn requests_beyond_the_byte_budget_fail_as_busy() {
+    let limits = Limits { max_request_bytes: 4 << 20, ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let error = connection.call(Method::RaftAppend, vec![0; 5 << 20]).await.unwrap_err();
     assert!(matches!(error, RpcError::Busy), "{error:?}");
     assert!(connection.call(Method::RaftAppend, vec![0; 3 << 20]).await.is_ok());
 }
 
 #[tokio::test]
-async fn large_requests_of_nodes_leave_room_for_those_of_servers() {
-    let limits = Limits { request_bytes: 4 << 20, ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
-    let connection = dial(NetworkConfig::plain("global"), listener.address);
+async fn node_requests_do_not_use_the_server_byte_budget() {
+    let limits = Limits { max_request_bytes: 4 << 20, ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
+    let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let call = |method| connection.call(method, vec![0; 3 << 20]);
     // It cannot complete before the gate opens.
     let slow = async { while matches!(call(Method::NodeEvents).await, Err(RpcError::Busy)) {} };
@@ -219,35 +221,39 @@ async fn large_requests_of_nodes_leave_room_for_those_of_servers() {
 }
 
 #[tokio::test]
-async fn a_call_without_an_answer_ends_at_its_deadline() {
-    let limits = Limits { call: std::time::Duration::from_millis(500), ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig::plain("global")).await;
-    let connection = dial(NetworkConfig { limits, ..NetworkConfig::plain("global") }, listener.address);
+async fn call_without_a_response_times_out() {
+    let limits = Limits { call_timeout: std::time::Duration::from_millis(500), ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig::plaintext("global")).await;
+    let connection = dial(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }, listener.address);
     // The first call also opens the connection, so a timeout there proves nothing.
     while echo_call(&*connection).await.is_err() {}
     let error = connection.call(Method::NodeEvents, Vec::new()).await.unwrap_err();
-    assert!(matches!(error, RpcError::Deadline { .. }) && error.may_have_happened(), "{error:?}");
+    assert!(matches!(error, RpcError::Timeout { .. }) && error.may_have_taken_effect(), "{error:?}");
 }
 
 #[tokio::test]
 async fn one_connection_serves_all_calls_of_a_class() {
-    let limits = Limits { connections: 2, ..Limits::default() };
-    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
-    let network = dialer(NetworkConfig::plain("global"));
+    let limits = Limits { max_connections: 2, ..Limits::default() };
+    let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
+    let network = dialer(NetworkConfig::plaintext("global"));
     let address = listener.address.to_string();
-    let (calls, raft, bulk) =
-        (network.to(&address, Class::Calls), network.to(&address, Class::Raft), network.to(&address, Class::Bulk));
-    let all = futures_util::future::join_all((0..50).map(|_| echo_call(&*calls))).await;
-    assert!(all.iter().all(Result::is_ok));
+    let (calls, raft, bulk) = (
+        network.connection(&address, TrafficClass::Calls),
+        network.connection(&address, TrafficClass::Raft),
+        network.connection(&address, TrafficClass::Bulk),
+    );
+    let results = futures_util::future::join_all((0..50).map(|_| echo_call(&*calls))).await;
+    assert!(results.iter().all(Result::is_ok));
     assert!(echo_call(&*raft).await.is_ok());
     let error = echo_call(&*bulk).await.unwrap_err();
     assert!(matches!(error, RpcError::Busy), "the third connection is one too many: {error:?}");
 }
 
 #[tokio::test]
-async fn subscriptions_to_data_have_their_own_limit_and_leave_room_for_calls() {
-    let limits = Limits { calls_per_connection: 2, streams: 1, watches_per_connection: 20, ..Limits::default() };
-    let config = || NetworkConfig { limits, ..NetworkConfig::plain("global") };
+async fn watches_have_a_separate_limit_and_do_not_block_calls() {
+    let limits =
+        Limits { max_calls_per_connection: 2, max_streams: 1, max_watches_per_connection: 20, ..Limits::default() };
+    let config = || NetworkConfig { limits, ..NetworkConfig::plaintext("global") };
     let listener = EchoServer::start(config()).await;
     let connection = dial(config(), listener.address);
     let mut watches = Vec::new();

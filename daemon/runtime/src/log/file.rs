@@ -15,7 +15,7 @@ pub struct RotatedFile {
     max_files: usize,
     file: File,
     written: u64,
-    opened: Time,
+    opened_at: Time,
 }
 
 /// The log file cannot be written.
@@ -47,7 +47,7 @@ impl RotatedFile {
             Ok((file, length))
         };
         match open() {
-            Ok((file, written)) => Ok(Self { path, max_bytes, max_age, max_files, file, written, opened: now }),
+            Ok((file, written)) => Ok(Self { path, max_bytes, max_age, max_files, file, written, opened_at: now }),
             Err(source) => Err(FileError { path, source }),
         }
     }
@@ -55,9 +55,9 @@ impl RotatedFile {
     /// Writes one line, rotating first if the size or age limit is reached. Write errors drop the line and never stop
     /// the agent.
     pub fn write_line(&mut self, line: &str, now: Time) {
-        let full = self.max_bytes > 0 && self.written > 0 && self.written + line.len() as u64 > self.max_bytes;
-        let old = self.max_age.0 > 0 && now.since(self.opened) >= self.max_age;
-        if full || old {
+        let is_full = self.max_bytes > 0 && self.written > 0 && self.written + line.len() as u64 > self.max_bytes;
+        let is_expired = self.max_age.0 > 0 && now.since(self.opened_at) >= self.max_age;
+        if is_full || is_expired {
             self.rotate(now);
         }
         if writeln!(self.file, "{line}").is_ok() {
@@ -73,7 +73,7 @@ impl RotatedFile {
             return;
         }
         if let Ok(file) = OpenOptions::new().create(true).append(true).open(&self.path) {
-            (self.file, self.written, self.opened) = (file, 0, now);
+            (self.file, self.written, self.opened_at) = (file, 0, now);
         }
         self.prune();
     }
@@ -95,7 +95,7 @@ impl RotatedFile {
         let surplus = if self.max_files == 0 { 0 } else { rotated.len().saturating_sub(self.max_files) };
         for path in rotated.into_iter().take(surplus) {
             // The next rotation retries.
-            let _still_there = fs::remove_file(path);
+            let _best_effort = fs::remove_file(path);
         }
     }
 

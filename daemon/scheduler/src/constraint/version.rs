@@ -19,7 +19,7 @@ pub enum VersionError {
 pub struct Version {
     segments: Vec<u64>,
     /// How many segments were written; `1.2` stands for 1.2.0.
-    written: usize,
+    explicit_segments: usize,
     prerelease: String,
     /// Whether `prerelease` is a distribution's package release (`18-amd64`), which does not sort before the version itself.
     is_packaged: bool,
@@ -45,11 +45,11 @@ impl Version {
         for number in numbers.split('.') {
             segments.push(number.parse().ok()?);
         }
-        let written = segments.len();
+        let explicit_segments = segments.len();
         while segments.len() < 3 {
             segments.push(0);
         }
-        Some(Self { segments, written, prerelease: prerelease.to_owned(), is_packaged: false })
+        Some(Self { segments, explicit_segments, prerelease: prerelease.to_owned(), is_packaged: false })
     }
 
     /// Parses a node's value, which may carry a distribution's suffix: `6.1.0-18-amd64`, `6.8.9-300.fc40.x86_64`.
@@ -68,7 +68,8 @@ impl Version {
     /// Parses at least two numbers and a suffix that SemVer does not allow.
     fn parse_packaged(text: &str) -> Option<Self> {
         let (numbers, suffix) = text.trim().split_once(['-', '+', '_'])?;
-        let version = Self::parse(numbers).filter(|version| version.written > 1 && version.prerelease.is_empty())?;
+        let version =
+            Self::parse(numbers).filter(|version| version.explicit_segments > 1 && version.prerelease.is_empty())?;
         let is_suffix = suffix.chars().all(|c| c.is_ascii_alphanumeric() || "._-+~".contains(c));
         is_suffix.then(|| Self { prerelease: suffix.to_owned(), is_packaged: !suffix.starts_with("rc"), ..version })
     }
@@ -81,7 +82,7 @@ impl Version {
     /// Orders a packaged version against a requirement. The suffix counts only as far as the requirement spells it out.
     fn compare_packaged(&self, required: &Self) -> Ordering {
         self.compare_segments(required).then_with(|| {
-            if ["rc", "alpha", "beta"].iter().any(|word| required.prerelease.starts_with(word)) {
+            if ["rc", "alpha", "beta"].iter().any(|prefix| required.prerelease.starts_with(prefix)) {
                 return Ordering::Greater;
             }
             let mut actual = suffix_parts(&self.prerelease);
@@ -154,7 +155,7 @@ fn compare_prereleases(left: &str, right: &str) -> Ordering {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operator {
     Equal,
-    Different,
+    NotEqual,
     Greater,
     Less,
     GreaterOrEqual,
@@ -165,20 +166,20 @@ enum Operator {
 /// A comma-separated list of requirements; all must hold.
 #[derive(Debug, Clone)]
 pub struct Requirements {
-    all: Vec<(Operator, Version)>,
+    requirements: Vec<(Operator, Version)>,
     strict: bool,
 }
 
 impl Requirements {
     /// Parses `>= 1.2, < 2`; `strict` is the `semver` operator.
     pub fn parse(text: &str, strict: bool) -> Result<Self, VersionError> {
-        let mut all = Vec::new();
+        let mut requirements = Vec::new();
         for part in text.split(',') {
             let part = part.trim();
             let operator_end = part.find(|c: char| !matches!(c, '=' | '!' | '<' | '>' | '~')).unwrap_or(part.len());
             let operator = match part.get(..operator_end).unwrap_or_default() {
                 "" | "=" => Operator::Equal,
-                "!=" => Operator::Different,
+                "!=" => Operator::NotEqual,
                 ">" => Operator::Greater,
                 "<" => Operator::Less,
                 ">=" => Operator::GreaterOrEqual,
@@ -189,21 +190,21 @@ impl Requirements {
             };
             let version = part.get(operator_end..).unwrap_or_default();
             let version = Version::parse(version).or_else(|| Version::parse_packaged(version));
-            all.push((operator, version.ok_or_else(|| VersionError::Malformed(part.to_owned()))?));
+            requirements.push((operator, version.ok_or_else(|| VersionError::Malformed(part.to_owned()))?));
         }
-        Ok(Self { all, strict })
+        Ok(Self { requirements, strict })
     }
 
     /// Whether a version satisfies all of them.
-    pub fn match_version(&self, version: &Version) -> bool {
-        self.all.iter().all(|(operator, required)| self.satisfies(*operator, version, required))
+    pub fn matches(&self, version: &Version) -> bool {
+        self.requirements.iter().all(|(operator, required)| self.satisfies(*operator, version, required))
     }
 
     fn satisfies(&self, operator: Operator, version: &Version, required: &Version) -> bool {
         let ordering = if version.is_packaged { version.compare_packaged(required) } else { version.cmp(required) };
         match operator {
             Operator::Equal => return ordering.is_eq(),
-            Operator::Different => return ordering.is_ne(),
+            Operator::NotEqual => return ordering.is_ne(),
             _ => {}
         }
         // Under the loose rules, a pre-release only satisfies a requirement that names a pre-release of the same
@@ -224,10 +225,10 @@ impl Requirements {
             Operator::LessOrEqual => ordering.is_le(),
             Operator::Pessimistic => {
                 // All written segments but the last are fixed; the last one and what follows may grow.
-                let fixed = required.written.saturating_sub(1);
+                let fixed = required.explicit_segments.saturating_sub(1);
                 ordering.is_ge() && (0..fixed).all(|position| version.segment(position) == required.segment(position))
             }
-            Operator::Equal | Operator::Different => false,
+            Operator::Equal | Operator::NotEqual => false,
         }
     }
 }

@@ -12,28 +12,30 @@ use crate::target::Target;
 
 /// The counts for all `distinct_property` constraints of one group.
 #[derive(Debug, Default)]
-pub struct Properties {
-    all: Vec<(DistinctProperty, HashMap<String, u64>)>,
+pub struct PropertyCounts {
+    constraints: Vec<(DistinctProperty, HashMap<String, u64>)>,
 }
 
-impl Properties {
+impl PropertyCounts {
     /// Creates empty counts.
     pub fn new(ask: &Ask<'_>) -> Self {
-        Self { all: ask.distinct_properties.iter().map(|property| (property.clone(), HashMap::new())).collect() }
+        Self {
+            constraints: ask.distinct_properties.iter().map(|property| (property.clone(), HashMap::new())).collect(),
+        }
     }
 
     /// Whether the group has no `distinct_property` constraint.
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.constraints.is_empty()
     }
 
     /// Adds or removes an allocation on a node. `same_group` is whether it belongs to the group being placed.
-    pub fn count(&mut self, node: &Node, same_group: bool, add: bool) {
-        for (property, counts) in &mut self.all {
+    pub fn update_count(&mut self, node: &Node, same_group: bool, add: bool) {
+        for (property, counts) in &mut self.constraints {
             if property.scope == Scope::Group && !same_group {
                 continue;
             }
-            let Some(value) = value_of(&property.target, node) else { continue };
+            let Some(value) = resolve_target(&property.target, node) else { continue };
             let count = counts.entry(value).or_default();
             *count = if add { *count + 1 } else { count.saturating_sub(1) };
         }
@@ -46,18 +48,18 @@ impl Properties {
 
     /// The first property whose limit a node has reached, with the reason.
     pub fn violation(&self, node: &Node) -> Option<(&DistinctProperty, String)> {
-        self.all.iter().find_map(|(property, counts)| {
-            let Some(value) = value_of(&property.target, node) else {
+        self.constraints.iter().find_map(|(property, counts)| {
+            let Some(value) = resolve_target(&property.target, node) else {
                 return Some((property, format!("missing property {:?}", property.name)));
             };
             let used = counts.get(&value).copied().unwrap_or(0);
             let reason = || format!("distinct_property: {}={value} used by {used} allocs", property.name);
-            (used >= property.allowed).then(|| (property, reason()))
+            (used >= property.max_per_value).then(|| (property, reason()))
         })
     }
 }
 
-pub(super) fn value_of(target: &Target, node: &Node) -> Option<String> {
+pub(super) fn resolve_target(target: &Target, node: &Node) -> Option<String> {
     let id = if *target == Target::NodeId { node.id.to_string() } else { String::new() };
     target.resolve(node, &id).map(str::to_owned)
 }

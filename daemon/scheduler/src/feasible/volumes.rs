@@ -15,14 +15,14 @@ use crate::placer::is_live;
 
 /// The changes that the plan has made so far.
 #[derive(Debug, Default)]
-pub struct Planned {
+pub struct PlannedVolumes {
     /// The allocations that it stops.
     pub stopped: BTreeSet<AllocationId>,
     /// The volumes of its placements by node: group, resolved source, request.
     uses: HashMap<NodeId, Vec<(Text, String, VolumeRequest)>>,
 }
 
-impl Planned {
+impl PlannedVolumes {
     /// Records the volumes of a placement.
     pub fn add(&mut self, ask: &Ask<'_>, node: NodeId, index: u64) {
         let uses = ask
@@ -40,7 +40,7 @@ impl Planned {
 
 /// The reason that an allocation cannot use a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
+pub enum VolumeObstacle {
     /// No CSI volume has this ID.
     CsiMissing { id: String },
     /// The CSI volume is being deleted, or lacks the capability.
@@ -68,12 +68,12 @@ pub enum Obstacle {
     /// The host volume is static, so it cannot be sticky.
     HostStatic { name: String },
     /// The group's data is in a volume on another node. `claim` is the ID of the sticky claim, if there is one.
-    HostElsewhere { name: String, node: NodeId, claim: Option<String> },
+    HostOnOtherNode { name: String, node: NodeId, claim: Option<String> },
 }
 
-impl Obstacle {
+impl VolumeObstacle {
     /// The text for placement metrics, which is Nomad's where Nomad has one.
-    pub fn metric(&self, node: &Node) -> String {
+    pub fn metric_text(&self, node: &Node) -> String {
         let client = node.id;
         match self {
             Self::CsiMissing { id } => format!("missing CSI volume {id}"),
@@ -94,14 +94,14 @@ impl Obstacle {
             | Self::HostCapability { .. }
             | Self::HostInUse { .. }
             | Self::HostStatic { .. }
-            | Self::HostElsewhere { .. } => "missing compatible host volumes".to_owned(),
+            | Self::HostOnOtherNode { .. } => "missing compatible host volumes".to_owned(),
         }
     }
 }
 
 /// The volumes of one allocation, with all node-independent lookups done.
 #[derive(Debug)]
-pub struct Needs<'a> {
+pub struct VolumeNeeds<'a> {
     /// The allocation's index.
     pub index: u64,
     csi: Vec<CsiNeed<'a>>,
@@ -114,7 +114,7 @@ struct CsiNeed<'a> {
     id: String,
     volume: Option<Arc<StoredCsiVolume>>,
     /// An obstacle that applies to every node.
-    unusable: Option<Obstacle>,
+    global_obstacle: Option<VolumeObstacle>,
 }
 
 #[derive(Debug)]
@@ -125,16 +125,16 @@ struct HostNeed<'a> {
     data_nodes: Vec<(NodeId, Option<String>)>,
 }
 
-impl<'a> Needs<'a> {
+impl<'a> VolumeNeeds<'a> {
     /// Resolves the volumes of the allocation with this index.
-    pub fn new(state: &State, ask: &Ask<'a>, index: u64, planned: &Planned) -> Self {
+    pub fn new(state: &State, ask: &Ask<'a>, index: u64, planned: &PlannedVolumes) -> Self {
         let (mut csi, mut host) = (Vec::new(), Vec::new());
         for request in ask.group.volumes.values() {
             let source = request.source_for(index);
             if request.is_csi() {
                 let volume = state.csi_volume(&ask.job.namespace, &source).cloned();
-                let unusable = volume.as_ref().and_then(|volume| unusable(state, ask, request, volume));
-                csi.push(CsiNeed { request, id: source, volume, unusable });
+                let obstacle = volume.as_ref().and_then(|volume| global_obstacle(state, ask, request, volume));
+                csi.push(CsiNeed { request, id: source, volume, global_obstacle: obstacle });
             } else {
                 host.push(HostNeed {
                     request,
@@ -152,13 +152,13 @@ impl<'a> Needs<'a> {
         state: &State,
         ask: &Ask<'_>,
         node: &Node,
-        planned: &Planned,
-    ) -> impl Iterator<Item = Obstacle> {
+        planned: &PlannedVolumes,
+    ) -> impl Iterator<Item = VolumeObstacle> {
         let host = self.host.iter().map(move |need| need.check(state, ask, node, self.index, planned));
         let csi = self.csi.iter().map(move |need| {
             let plugin = need.check_node(ask, node)?;
             self.check_limit(state, ask, node, plugin, planned)?;
-            need.unusable.clone().map_or(Ok(()), Err)
+            need.global_obstacle.clone().map_or(Ok(()), Err)
         });
         host.chain(csi).filter_map(Result::err)
     }
@@ -170,56 +170,65 @@ impl<'a> Needs<'a> {
         ask: &Ask<'_>,
         node: &Node,
         plugin: &str,
-        planned: &Planned,
-    ) -> Result<(), Obstacle> {
+        planned: &PlannedVolumes,
+    ) -> Result<(), VolumeObstacle> {
         let info = node.csi_node_plugins.get(plugin).and_then(|info| info.node_info.as_ref());
         let limit = info.and_then(|info| usize::try_from(info.max_volumes).ok()).filter(|limit| *limit > 0);
         let Some(limit) = limit else { return Ok(()) };
         let namespace = ask.job.namespace.as_str();
         let claimed =
-            state.csi_volumes_on(node.id).map(|stored| &stored.volume).filter(|volume| volume.plugin_id == plugin);
+            state.csi_volumes_on_node(node.id).map(|stored| &stored.volume).filter(|volume| volume.plugin_id == plugin);
         let mut volumes: BTreeSet<_> = claimed.map(|volume| (volume.namespace.as_str(), volume.id.as_str())).collect();
         let in_plan = planned.uses_on(node.id).map(|(_, id, request)| (id, request));
         for (id, request) in in_plan.chain(self.csi.iter().map(|need| (&need.id, need.request))) {
-            if request.is_csi() && plugin_of(request, state.csi_volume(namespace, id)) == Some(plugin) {
+            if request.is_csi() && plugin_id(request, state.csi_volume(namespace, id)) == Some(plugin) {
                 volumes.insert((namespace, id));
             }
         }
-        if volumes.len() > limit { Err(Obstacle::PluginFull { plugin: plugin.to_owned() }) } else { Ok(()) }
+        if volumes.len() > limit { Err(VolumeObstacle::PluginFull { plugin: plugin.to_owned() }) } else { Ok(()) }
     }
 }
 
 /// The plugin of a volume, or the one that would create it.
-pub fn plugin_of<'a>(request: &'a VolumeRequest, volume: Option<&'a Arc<StoredCsiVolume>>) -> Option<&'a str> {
+pub fn plugin_id<'a>(request: &'a VolumeRequest, volume: Option<&'a Arc<StoredCsiVolume>>) -> Option<&'a str> {
     let existing = volume.map(|stored| stored.volume.plugin_id.as_str());
     existing.or_else(|| request.create.as_ref().map(|create| create.plugin_id.as_str()))
 }
 
-fn unusable(state: &State, ask: &Ask<'_>, request: &VolumeRequest, stored: &StoredCsiVolume) -> Option<Obstacle> {
+fn global_obstacle(
+    state: &State,
+    ask: &Ask<'_>,
+    request: &VolumeRequest,
+    stored: &StoredCsiVolume,
+) -> Option<VolumeObstacle> {
     let (id, read_only) = (stored.volume.id.clone(), request.read_only);
     if stored.deleting {
-        return Some(Obstacle::CsiUnusable { reason: format!("CSI volume {id} is being deleted"), id });
+        return Some(VolumeObstacle::CsiUnusable { reason: format!("CSI volume {id} is being deleted"), id });
     }
-    let modes = match stored.modes(&request.access_mode, &request.attachment_mode, read_only) {
+    let modes = match stored.resolve_modes(&request.access_mode, &request.attachment_mode, read_only) {
         Ok(modes) => modes,
-        Err(reason) => return Some(Obstacle::CsiUnusable { id, reason }),
+        Err(reason) => return Some(VolumeObstacle::CsiUnusable { id, reason }),
     };
     // A claim of the same job is not a conflict: the new allocation usually replaces its holder, and waits for it on
     // the client.
     let mut conflicts = stored.conflicts(&modes.access_mode, read_only);
     let claim = conflicts.find(|claim| claim.job_id != ask.job.id || state.allocation(claim.alloc_id).is_none())?;
-    Some(Obstacle::Claimed { id, holder: state.describe_claim(stored, claim), read_only })
+    Some(VolumeObstacle::Claimed { id, holder: state.describe_claim(stored, claim), read_only })
 }
 
 impl CsiNeed<'_> {
     /// Returns the volume's plugin if that can serve the node.
-    fn check_node(&self, ask: &Ask<'_>, node: &Node) -> Result<&str, Obstacle> {
+    fn check_node(&self, ask: &Ask<'_>, node: &Node) -> Result<&str, VolumeObstacle> {
         let id = || self.id.clone();
-        let name = plugin_of(self.request, self.volume.as_ref()).ok_or_else(|| Obstacle::CsiMissing { id: id() })?;
+        let name =
+            plugin_id(self.request, self.volume.as_ref()).ok_or_else(|| VolumeObstacle::CsiMissing { id: id() })?;
         let plugin = || name.to_owned();
-        let info = node.csi_node_plugins.get(name).ok_or_else(|| Obstacle::PluginMissing { plugin: plugin() })?;
+        let info = node.csi_node_plugins.get(name).ok_or_else(|| VolumeObstacle::PluginMissing { plugin: plugin() })?;
         if !info.healthy {
-            return Err(Obstacle::PluginUnhealthy { plugin: plugin(), description: info.health_description.clone() });
+            return Err(VolumeObstacle::PluginUnhealthy {
+                plugin: plugin(),
+                description: info.health_description.clone(),
+            });
         }
         let topologies = self.volume.as_ref().map_or(&[][..], |stored| &stored.volume.topologies);
         let node_topology = info.node_info.as_ref().and_then(|info| info.accessible_topology.as_ref());
@@ -229,10 +238,10 @@ impl CsiNeed<'_> {
             })
         };
         if !topologies.is_empty() && !topologies.iter().any(is_accessible) {
-            return Err(Obstacle::Topology { id: id() });
+            return Err(VolumeObstacle::Topology { id: id() });
         }
         if (info.requires_controller_plugin || self.volume.is_none()) && !ask.csi_controllers.contains(name) {
-            return Err(Obstacle::NoController { id: id(), plugin: plugin(), read_only: self.request.read_only });
+            return Err(VolumeObstacle::NoController { id: id(), plugin: plugin(), read_only: self.request.read_only });
         }
         Ok(name)
     }
@@ -244,7 +253,7 @@ fn data_nodes(
     ask: &Ask<'_>,
     request: &VolumeRequest,
     name: &str,
-    planned: &Planned,
+    planned: &PlannedVolumes,
 ) -> Vec<(NodeId, Option<String>)> {
     let (job, group) = (ask.job, &ask.group.name);
     // Each node of a system job has a volume of its own.
@@ -256,11 +265,11 @@ fn data_nodes(
             user.job_id == job.id && user.task_group == *group && is_live(user) && !planned.stopped.contains(&user.id)
         };
         planned.uses_on(node).any(|(used_by, source, _)| used_by == group && source == name)
-            || state.host_volume_uses(node, &job.namespace, name).any(|(user, _)| is_user(user))
+            || state.host_volume_requests(node, &job.namespace, name).any(|(user, _)| is_user(user))
     };
     if request.sticky {
         let vacant: Vec<_> = state
-            .sticky_claims_of(&job.namespace, &job.id)
+            .sticky_claims_by_job(&job.namespace, &job.id)
             .filter(|claim| claim.task_group_name == **group && claim.volume_name == name)
             .filter_map(|claim| {
                 Some((state.host_volume(&job.namespace, &claim.volume_id)?.node_id(), Some(claim.id.clone())))
@@ -273,37 +282,44 @@ fn data_nodes(
     }
     match request.create {
         // Creating it again elsewhere would start the task on an empty volume.
-        Some(_) => state.host_volumes_named(&job.namespace, name).map(|stored| (stored.node_id(), None)).collect(),
+        Some(_) => state.host_volumes_with_name(&job.namespace, name).map(|stored| (stored.node_id(), None)).collect(),
         None => Vec::new(),
     }
 }
 
 impl HostNeed<'_> {
-    fn check(&self, state: &State, ask: &Ask<'_>, node: &Node, index: u64, planned: &Planned) -> Result<(), Obstacle> {
+    fn check(
+        &self,
+        state: &State,
+        ask: &Ask<'_>,
+        node: &Node,
+        index: u64,
+        planned: &PlannedVolumes,
+    ) -> Result<(), VolumeObstacle> {
         let (request, name) = (self.request, || self.name.clone());
-        if let Some((home, claim)) = self.data_nodes.first()
-            && !self.data_nodes.iter().any(|(home, _)| *home == node.id)
+        if let Some((data_node, claim)) = self.data_nodes.first()
+            && !self.data_nodes.iter().any(|(data_node, _)| *data_node == node.id)
         {
-            return Err(Obstacle::HostElsewhere { name: name(), node: *home, claim: claim.clone() });
+            return Err(VolumeObstacle::HostOnOtherNode { name: name(), node: *data_node, claim: claim.clone() });
         }
         let advertised = node.host_volumes.get(&self.name);
         if advertised.is_some_and(|host_volume| host_volume.read_only && !request.read_only) {
-            return Err(Obstacle::HostMissing { name: name() });
+            return Err(VolumeObstacle::HostMissing { name: name() });
         }
-        match (state.host_volume_on(node.id, &self.name), advertised, &request.create) {
+        match (state.host_volume_on_node(node.id, &self.name), advertised, &request.create) {
             (Some(stored), ..) => self.check_dynamic(state, ask, stored)?,
             (None, Some(host_volume), _) if host_volume.id.is_empty() => {
                 // Job versions that predate dynamic volumes keep using static ones.
                 let requires_dynamic = request.sticky && !ask.features.is_empty();
-                return if requires_dynamic { Err(Obstacle::HostStatic { name: name() }) } else { Ok(()) };
+                return if requires_dynamic { Err(VolumeObstacle::HostStatic { name: name() }) } else { Ok(()) };
             }
             (None, None, Some(create)) => {
                 let plugin = if create.plugin_id.is_empty() { "mkdir" } else { &create.plugin_id };
                 if !node.attributes.contains_key(format!("plugins.host_volume.{plugin}.version").as_str()) {
-                    return Err(Obstacle::HostPluginMissing { plugin: plugin.to_owned() });
+                    return Err(VolumeObstacle::HostPluginMissing { plugin: plugin.to_owned() });
                 }
             }
-            (None, ..) => return Err(Obstacle::HostMissing { name: name() }),
+            (None, ..) => return Err(VolumeObstacle::HostMissing { name: name() }),
         }
         // A client starts an allocation only after its predecessor of the same name has stopped.
         let is_replaced = |user: &Allocation| {
@@ -311,21 +327,21 @@ impl HostNeed<'_> {
                 && (&user.job_id, &user.task_group, allocation_index(user)) == (&ask.job.id, &ask.group.name, index)
         };
         let excludes = |other: &VolumeRequest| !other.is_csi() && host_requests_conflict(request, other);
-        let mut uses = state.host_volume_uses(node.id, &ask.job.namespace, &self.name);
+        let mut uses = state.host_volume_requests(node.id, &ask.job.namespace, &self.name);
         if planned.uses_on(node.id).any(|(_, source, other)| *source == self.name && excludes(other))
             || uses.any(|(user, other)| excludes(other) && !is_replaced(user))
         {
-            return Err(Obstacle::HostInUse { name: name() });
+            return Err(VolumeObstacle::HostInUse { name: name() });
         }
         Ok(())
     }
 
-    fn check_dynamic(&self, state: &State, ask: &Ask<'_>, stored: &StoredHostVolume) -> Result<(), Obstacle> {
+    fn check_dynamic(&self, state: &State, ask: &Ask<'_>, stored: &StoredHostVolume) -> Result<(), VolumeObstacle> {
         let (request, volume) = (self.request, &stored.volume);
         // With a `create` block the node finishes a volume that is not ready.
         let is_usable = !stored.deleting && (request.create.is_some() || state.host_volume_state(stored) == "ready");
         if volume.namespace != *ask.job.namespace || !is_usable {
-            return Err(Obstacle::HostMissing { name: self.name.clone() });
+            return Err(VolumeObstacle::HostMissing { name: self.name.clone() });
         }
         let access_mode = match request.access_mode.as_str() {
             "" if request.create.is_some() => return Ok(()),
@@ -342,7 +358,7 @@ impl HostNeed<'_> {
         {
             return Ok(());
         }
-        Err(Obstacle::HostCapability {
+        Err(VolumeObstacle::HostCapability {
             name: self.name.clone(),
             access_mode: format!("{access_mode} {attachment_mode}"),
         })

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use nomadd_model::{AllocationMetric, NodeScoreMeta, Resources, TaskGroup};
 
 use super::row_status::ExclusionKind;
-use super::run::get;
-use super::{Placer, Request, Run};
+use super::run::count_at;
+use super::{PlacementRequest, PlacementRun, Placer};
 use crate::feasible;
 use crate::offer::amount_on;
 use crate::rank::binpack;
@@ -14,17 +14,18 @@ use crate::rank::binpack;
 /// The number of top-scoring nodes in a metric.
 const TOP_SCORES: usize = 5;
 
-impl Run<'_, '_> {
+impl PlacementRun<'_, '_> {
     /// The scores of a row before the placement is charged to it.
-    pub fn explain(&self, placer: &Placer<'_>, row: u32, penalties: &[u32]) -> NodeScoreMeta {
+    pub fn score_breakdown(&self, placer: &Placer<'_>, row: u32, penalties: &[u32]) -> NodeScoreMeta {
         let mut scores = BTreeMap::new();
         let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {
             return NodeScoreMeta::default();
         };
         let amount = amount_on(self.ask, node);
-        let mut list = vec![binpack::fill(placer.algorithm, node_row.used.plus(amount), node_row.capacity)];
-        scores.insert("binpack".to_owned(), list[0]);
-        let collisions = get(&self.group_count, row);
+        let mut applied_scores =
+            vec![binpack::fit_score(placer.algorithm, node_row.used.plus(amount), node_row.capacity)];
+        scores.insert("binpack".to_owned(), applied_scores[0]);
+        let collisions = count_at(&self.group_count, row);
         let anti_affinity = if collisions > 0 { binpack::anti_affinity(collisions, self.ask.group.count) } else { 0.0 };
         let penalty = if penalties.contains(&row) { -1.0 } else { 0.0 };
         let affinity = self.affinity.get(row as usize).copied().unwrap_or(0.0);
@@ -35,22 +36,22 @@ impl Run<'_, '_> {
         ] {
             scores.insert(name.to_owned(), score);
             if applies {
-                list.push(score);
+                applied_scores.push(score);
             }
         }
-        let boost = self.index.spreads.boost(get(&self.tuples, row));
+        let boost = self.index.spreads.boost(count_at(&self.spread_tuples, row));
         if boost != 0.0 {
             scores.insert("allocation-spread".to_owned(), boost);
-            list.push(boost);
+            applied_scores.push(boost);
         }
-        let norm_score = list.iter().sum::<f64>() / list.len() as f64;
+        let norm_score = applied_scores.iter().sum::<f64>() / applied_scores.len() as f64;
         NodeScoreMeta { node_id: node.id, norm_score, scores }
     }
 
     /// Builds metrics that include the top-scoring nodes. `row` is the selected node.
-    pub fn describe(&mut self, placer: &Placer<'_>, row: u32, request: &Request) -> AllocationMetric {
+    pub fn detailed_metric(&mut self, placer: &Placer<'_>, row: u32, request: &PlacementRequest) -> AllocationMetric {
         let mut metric = self.metric(placer);
-        metric.score_meta_data.push(self.explain(placer, row, &request.penalties));
+        metric.score_meta_data.push(self.score_breakdown(placer, row, &request.penalized_rows));
         let mut others = Vec::new();
         while others.len() < TOP_SCORES - 1 {
             let Some(entry) = self.index.pop() else { break };
@@ -58,7 +59,7 @@ impl Run<'_, '_> {
         }
         for entry in others {
             if entry.row != row {
-                metric.score_meta_data.push(self.explain(placer, entry.row, &request.penalties));
+                metric.score_meta_data.push(self.score_breakdown(placer, entry.row, &request.penalized_rows));
             }
             self.index.put_back(entry);
         }
@@ -75,7 +76,7 @@ impl Run<'_, '_> {
             ..AllocationMetric::default()
         };
         for exclusion in &self.statuses.reasons {
-            let count: i64 = exclusion.rows.iter().sum();
+            let count: i64 = exclusion.counts_by_class.iter().sum();
             if count == 0 {
                 continue;
             }
@@ -86,7 +87,7 @@ impl Run<'_, '_> {
             };
             *total += count;
             *reasons.entry(exclusion.text.clone()).or_default() += count;
-            for (count, name) in exclusion.rows.iter().zip(placer.fleet.node_classes()) {
+            for (count, name) in exclusion.counts_by_class.iter().zip(placer.fleet.node_classes()) {
                 if *count > 0 && !name.is_empty() {
                     *classes.entry(name.to_string()).or_default() += count;
                 }

@@ -16,7 +16,7 @@ pub(super) struct Exclusion {
     /// What kind of reason it is.
     pub(super) kind: ExclusionKind,
     /// The number of rows excluded for this reason, by node class.
-    pub(super) rows: Vec<i64>,
+    pub(super) counts_by_class: Vec<i64>,
 }
 
 /// The kinds of reasons.
@@ -58,11 +58,11 @@ impl RowStatuses {
     }
 
     /// The status value for a reason, which is registered if it is new.
-    pub(super) fn reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
+    pub(super) fn status_for_reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
         let existing =
             self.reasons.iter().position(|exclusion| exclusion.kind == kind && exclusion.text == text.as_ref());
         let position = existing.unwrap_or_else(|| {
-            self.reasons.push(Exclusion { text: text.into(), kind, rows: Vec::new() });
+            self.reasons.push(Exclusion { text: text.into(), kind, counts_by_class: Vec::new() });
             self.reasons.len() - 1
         });
         position as u32 + 2
@@ -71,19 +71,19 @@ impl RowStatuses {
     /// Sets the status of a row.
     pub(super) fn set(&mut self, fleet: &Fleet, row: u32, status: u32) {
         let Some(slot) = self.by_row.get_mut(row as usize) else { return };
-        let before = std::mem::replace(slot, status);
-        if before <= CANDIDATE && status <= CANDIDATE {
+        let previous = std::mem::replace(slot, status);
+        if previous <= CANDIDATE && status <= CANDIDATE {
             return;
         }
         let class = fleet.row(row).and_then(|row| fleet.classes().get(row.class as usize));
         let Some(class) = class.map(|class| class.node_class as usize) else { return };
-        for (status, delta) in [(before, -1), (status, 1)] {
+        for (status, delta) in [(previous, -1), (status, 1)] {
             let exclusion = (status as usize).checked_sub(2).and_then(|position| self.reasons.get_mut(position));
             let Some(exclusion) = exclusion else { continue };
-            if exclusion.rows.len() <= class {
-                exclusion.rows.resize(class + 1, 0);
+            if exclusion.counts_by_class.len() <= class {
+                exclusion.counts_by_class.resize(class + 1, 0);
             }
-            if let Some(count) = exclusion.rows.get_mut(class) {
+            if let Some(count) = exclusion.counts_by_class.get_mut(class) {
                 *count += delta;
             }
         }

@@ -8,57 +8,57 @@ use std::sync::Arc;
 use nomadd_model::{AllocatedResources, Allocation, Node};
 
 use super::row_status::{CANDIDATE, ExclusionKind, OUT_OF_SCOPE, RowStatuses};
-use super::{Choice, Placer, Request};
+use super::{Choice, PlacementRequest, Placer};
 use crate::ask::{Ask, Scope};
 use crate::feasible;
-use crate::feasible::distinct::Properties;
-use crate::feasible::volumes::Needs;
+use crate::feasible::distinct::PropertyCounts;
+use crate::feasible::volumes::VolumeNeeds;
 use crate::fleet::{Row, ScoreCache};
 use crate::offer::amount_on;
 use crate::rank::binpack::{self, Amount};
-use crate::rank::index::{Cost, Entry, Index};
+use crate::rank::index::{Entry, Index, SpreadCost};
 use crate::rank::spread::Spreads;
 
 /// The placement state of one group.
-pub struct Run<'a, 'b> {
+pub struct PlacementRun<'a, 'b> {
     /// The group's requirements.
     pub ask: &'b Ask<'a>,
     pub(super) index: Index,
     pub(super) statuses: RowStatuses,
-    pub(super) tuples: Vec<u32>,
+    pub(super) spread_tuples: Vec<u32>,
     pub(super) affinity: Vec<f64>,
     pub(super) group_count: Vec<u32>,
     job_count: Vec<u32>,
     /// The part of the spread budget that the pending choice uses.
-    cost: Cost,
-    properties: Properties,
+    spread_cost: SpreadCost,
+    properties: PropertyCounts,
     property_parked: Vec<u32>,
     /// Rows without the volume of the allocation that is being placed.
     volume_parked: Vec<u32>,
     /// That allocation's volumes, cached while nodes are tried.
-    needs: Option<Needs<'a>>,
+    volume_needs: Option<VolumeNeeds<'a>>,
 }
 
-impl<'a, 'b> Run<'a, 'b> {
+impl<'a, 'b> PlacementRun<'a, 'b> {
     /// Checks and scores all nodes for a group.
     pub fn new(placer: &mut Placer<'_>, ask: &'b Ask<'a>) -> Self {
         let nodes = placer.fleet.len();
         let seed = placer.random.next_u64();
         let buffers = &mut placer.fleet.buffers;
-        let spreads = Spreads::new(&ask.spreads, ask.spread_weights, ask.group.count);
+        let spreads = Spreads::new(&ask.spreads, ask.total_spread_weight, ask.group.count);
         let mut run = Self {
             ask,
             index: Index::new(buffers.take(nodes), std::mem::take(&mut buffers.entries), seed, spreads),
             statuses: RowStatuses::new(buffers.take(nodes)),
-            tuples: buffers.take(if ask.spreads.is_empty() { 0 } else { nodes }),
+            spread_tuples: buffers.take(if ask.spreads.is_empty() { 0 } else { nodes }),
             affinity: if ask.affinities.is_empty() { Vec::new() } else { vec![0.0; nodes] },
             group_count: buffers.take(nodes),
             job_count: buffers.take(if ask.distinct_hosts == Some(Scope::Job) { nodes } else { 0 }),
-            cost: Cost::default(),
-            properties: Properties::new(ask),
+            spread_cost: SpreadCost::default(),
+            properties: PropertyCounts::new(ask),
             property_parked: Vec::new(),
             volume_parked: Vec::new(),
-            needs: None,
+            volume_needs: None,
         };
         run.count_live(placer);
         // Reserved cores take a different share of each node.
@@ -73,10 +73,10 @@ impl<'a, 'b> Run<'a, 'b> {
 
     /// Returns the borrowed buffers to the fleet.
     pub fn finish(self, placer: &mut Placer<'_>) {
-        let Self { statuses, tuples, group_count, job_count, index, .. } = self;
-        let (stamps, entries) = index.into_buffers();
-        for list in [statuses.by_row, tuples, group_count, job_count, stamps] {
-            placer.fleet.buffers.put(list);
+        let Self { statuses, spread_tuples, group_count, job_count, index, .. } = self;
+        let (generations, entries) = index.into_buffers();
+        for buffer in [statuses.by_row, spread_tuples, group_count, job_count, generations] {
+            placer.fleet.buffers.put(buffer);
         }
         placer.fleet.buffers.entries = entries;
     }
@@ -84,14 +84,14 @@ impl<'a, 'b> Run<'a, 'b> {
     /// Counts the existing allocations.
     fn count_live(&mut self, placer: &Placer<'_>) {
         let ask = self.ask;
-        let group_rows = placer.live.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
+        let group_rows = placer.live_rows.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
         // Other groups matter only to a job-level `distinct_*` constraint.
         let counts_job = ask.distinct_hosts == Some(Scope::Job)
             || ask.distinct_properties.iter().any(|property| property.scope == Scope::Job);
         let others = counts_job.then(|| {
-            let groups = placer.live.iter().filter(|(name, _)| **name != ask.group.name);
+            let groups = placer.live_rows.iter().filter(|(name, _)| **name != ask.group.name);
             // A group is placed in one run, so earlier placements belong to other groups.
-            groups.flat_map(|(_, rows)| rows.values()).chain(&placer.placed)
+            groups.flat_map(|(_, rows)| rows.values()).chain(&placer.placed_rows)
         });
         let others = others.into_iter().flatten().map(|row| (*row, false));
         for (row, same_group) in group_rows.map(|row| (*row, true)).chain(others) {
@@ -102,15 +102,15 @@ impl<'a, 'b> Run<'a, 'b> {
                 let tuple = self.index.spreads.tuple(node);
                 self.index.spreads.count(tuple, 1);
             }
-            self.properties.count(node, same_group, true);
+            self.properties.update_count(node, same_group, true);
         }
     }
 
     /// Finds the candidates, and records why the other nodes are excluded.
     fn find_candidates(&mut self, placer: &Placer<'_>, score_cache: &mut Option<ScoreCache>) {
         let ask = self.ask;
-        let per_node = feasible::needs_node_verdict(ask);
-        let unique_affinity = ask.affinities.iter().any(|(rule, _)| rule.unique);
+        let per_node = feasible::needs_node_check(ask);
+        let unique_affinity = ask.affinities.iter().any(|(rule, _)| rule.is_unique);
         let unique_spread = self.index.spreads.is_unique();
         // Cached per class: the exclusion reason, or the affinity score and spread tuple.
         let mut classes: Vec<Option<(u32, f64, u32)>> = vec![None; placer.fleet.classes().len()];
@@ -120,14 +120,14 @@ impl<'a, 'b> Run<'a, 'b> {
                 continue;
             }
             let row_number = position as u32;
-            let (verdict, mut affinity, mut tuple) = match classes.get(class).copied().flatten() {
+            let (status, mut affinity, mut tuple) = match classes.get(class).copied().flatten() {
                 Some(cached) => cached,
                 None => {
                     let Some(entry) = placer.fleet.classes().get(class) else { continue };
-                    let cached = match feasible::class_verdict(ask, &entry.sample) {
-                        Err(reason) => (self.reason(reason, ExclusionKind::Filtered), 0.0, 0),
+                    let cached = match feasible::check_class(ask, &entry.sample) {
+                        Err(reason) => (self.status_for_reason(reason, ExclusionKind::Filtered), 0.0, 0),
                         Ok(()) => {
-                            let affinity = if unique_affinity { 0.0 } else { affinity_of(ask, &entry.sample) };
+                            let affinity = if unique_affinity { 0.0 } else { affinity_score(ask, &entry.sample) };
                             let tuple = if unique_spread { 0 } else { self.index.spreads.tuple(&entry.sample) };
                             (CANDIDATE, affinity, tuple)
                         }
@@ -138,47 +138,50 @@ impl<'a, 'b> Run<'a, 'b> {
                     cached
                 }
             };
-            if verdict != CANDIDATE {
-                self.set_status(placer, row_number, verdict);
+            if status != CANDIDATE {
+                self.set_status(placer, row_number, status);
                 continue;
             }
             if per_node || unique_affinity || unique_spread {
                 let Some(node) = placer.fleet.node(row_number) else { continue };
-                if per_node && let Err(reason) = feasible::node_verdict(ask, node) {
-                    let reason = self.reason(reason, ExclusionKind::Filtered);
+                if per_node && let Err(reason) = feasible::check_node(ask, node) {
+                    let reason = self.status_for_reason(reason, ExclusionKind::Filtered);
                     self.set_status(placer, row_number, reason);
                     continue;
                 }
                 if unique_affinity {
-                    affinity = affinity_of(ask, node);
+                    affinity = affinity_score(ask, node);
                 }
                 if unique_spread {
                     tuple = self.index.spreads.tuple(node);
                 }
             }
-            set(&mut self.tuples, row_number, tuple);
-            set(&mut self.affinity, row_number, affinity);
+            set_at(&mut self.spread_tuples, row_number, tuple);
+            set_at(&mut self.affinity, row_number, affinity);
             self.set_status(placer, row_number, CANDIDATE);
             let mut score_cache = score_cache
                 .as_mut()
                 .and_then(|score_cache| score_cache.scores.get_mut(position))
                 .filter(|_| !row_flags.is_changed());
             // The cache holds scores only for nodes that fit, and does not cover `distinct_hosts`.
-            let cached = score_cache.as_deref().copied().filter(|fill| !fill.is_nan() && ask.distinct_hosts.is_none());
-            let fill = match cached {
-                Some(fill) => fill,
+            let cached = score_cache
+                .as_deref()
+                .copied()
+                .filter(|binpack_score| !binpack_score.is_nan() && ask.distinct_hosts.is_none());
+            let binpack_score = match cached {
+                Some(binpack_score) => binpack_score,
                 None => {
                     let Some(row) = placer.fleet.row(row_number) else { continue };
                     let Some(amount) = self.amount(placer, row_number, row) else { continue };
-                    let fill = binpack::fill(placer.algorithm, row.used.plus(amount), row.capacity);
+                    let binpack_score = binpack::fit_score(placer.algorithm, row.used.plus(amount), row.capacity);
                     if let Some(slot) = &mut score_cache {
-                        **slot = fill;
+                        **slot = binpack_score;
                     }
-                    fill
+                    binpack_score
                 }
             };
-            let (scores, sum) = self.score_totals(row_number, fill);
-            self.index.add(row_number, tuple, scores, sum);
+            let (score_count, sum) = self.score_totals(row_number, binpack_score);
+            self.index.add(row_number, tuple, score_count, sum);
         }
     }
 
@@ -198,7 +201,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     /// Whether a row could run the group if it had no other allocations.
-    pub fn is_suitable(&self, row: u32) -> bool {
+    pub fn is_feasible_if_empty(&self, row: u32) -> bool {
         self.is_feasible(row) || self.statuses.exclusion_kind(row) == Some(ExclusionKind::Distinct)
     }
 
@@ -211,8 +214,8 @@ impl<'a, 'b> Run<'a, 'b> {
         self.statuses.set(placer.fleet, row, status);
     }
 
-    fn reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
-        self.statuses.reason(text, kind)
+    fn status_for_reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
+        self.statuses.status_for_reason(text, kind)
     }
 
     /// The count and sum of a row's scores, without spread and penalty. For an excluded row, records the reason and
@@ -220,18 +223,20 @@ impl<'a, 'b> Run<'a, 'b> {
     fn score(&mut self, placer: &Placer<'_>, row: u32) -> Option<(u32, f64)> {
         let node_row = placer.fleet.row(row)?;
         let amount = self.amount(placer, row, node_row)?;
-        Some(self.score_totals(row, binpack::fill(placer.algorithm, node_row.used.plus(amount), node_row.capacity)))
+        Some(
+            self.score_totals(row, binpack::fit_score(placer.algorithm, node_row.used.plus(amount), node_row.capacity)),
+        )
     }
 
     /// The resources that the group would use on a row. For an excluded row, records the reason and returns `None`.
     fn amount(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<Amount> {
-        let taken = match self.ask.distinct_hosts {
-            Some(Scope::Job) => get(&self.job_count, row) > 0,
-            Some(Scope::Group) => get(&self.group_count, row) > 0,
+        let has_conflict = match self.ask.distinct_hosts {
+            Some(Scope::Job) => count_at(&self.job_count, row) > 0,
+            Some(Scope::Group) => count_at(&self.group_count, row) > 0,
             None => false,
         };
-        if taken {
-            let reason = self.reason("distinct_hosts", ExclusionKind::Distinct);
+        if has_conflict {
+            let reason = self.status_for_reason("distinct_hosts", ExclusionKind::Distinct);
             self.set_status(placer, row, reason);
             return None;
         }
@@ -240,7 +245,7 @@ impl<'a, 'b> Run<'a, 'b> {
             _ => self.ask.amount,
         };
         if let Some(dimension) = node_row.exhausted_dimension(amount) {
-            let reason = self.reason(dimension, ExclusionKind::Exhausted);
+            let reason = self.status_for_reason(dimension, ExclusionKind::Exhausted);
             self.set_status(placer, row, reason);
             return None;
         }
@@ -248,72 +253,72 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     /// The count and sum of a row's scores, given its bin-packing score.
-    fn score_totals(&self, row: u32, fill: f64) -> (u32, f64) {
-        let (mut scores, mut sum) = (1, fill);
-        let collisions = get(&self.group_count, row);
+    fn score_totals(&self, row: u32, binpack_score: f64) -> (u32, f64) {
+        let (mut score_count, mut sum) = (1, binpack_score);
+        let collisions = count_at(&self.group_count, row);
         if collisions > 0 {
-            scores += 1;
+            score_count += 1;
             sum += binpack::anti_affinity(collisions, self.ask.group.count);
         }
         if !self.ask.affinities.is_empty() {
-            scores += 1;
+            score_count += 1;
             sum += self.affinity.get(row as usize).copied().unwrap_or(0.0);
         }
-        (scores, sum)
+        (score_count, sum)
     }
 
     /// Rescores a row and repositions it in the index.
-    pub fn update(&mut self, placer: &Placer<'_>, row: u32) {
-        if !self.is_suitable(row) {
+    pub fn rescore(&mut self, placer: &Placer<'_>, row: u32) {
+        if !self.is_feasible_if_empty(row) {
             return;
         }
         self.index.remove(row);
         self.set_status(placer, row, CANDIDATE);
-        if let Some((scores, sum)) = self.score(placer, row) {
-            let tuple = get(&self.tuples, row);
-            self.index.put(row, tuple, scores, sum);
+        if let Some((score_count, sum)) = self.score(placer, row) {
+            let tuple = count_at(&self.spread_tuples, row);
+            self.index.insert(row, tuple, score_count, sum);
         }
     }
 
     /// Stops an allocation of any job, freeing its resources for later placements.
     pub fn stop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
-        let counted = placer.live_row(allocation);
+        let counted_row = placer.live_row(allocation);
         placer.stop(allocation);
-        self.recount(placer, allocation, counted, false);
+        self.recount(placer, allocation, counted_row, false);
     }
 
     /// Reverts a stop.
-    pub fn unstop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
-        placer.unstop(allocation);
-        let counted = placer.live_row(allocation);
-        self.recount(placer, allocation, counted, true);
+    pub fn undo_stop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
+        placer.undo_stop(allocation);
+        let counted_row = placer.live_row(allocation);
+        self.recount(placer, allocation, counted_row, true);
     }
 
-    fn recount(&mut self, placer: &Placer<'_>, allocation: &Allocation, counted: Option<u32>, add: bool) {
-        self.needs = None;
+    fn recount(&mut self, placer: &Placer<'_>, allocation: &Allocation, counted_row: Option<u32>, add: bool) {
+        self.volume_needs = None;
         let Some(row) = placer.fleet.find(allocation.node_id) else { return };
-        if counted.is_some() {
+        if counted_row.is_some() {
             let same_group = allocation.task_group == self.ask.group.name;
             let delta = if add { 1 } else { -1 };
-            self.count(placer, row, same_group, delta);
+            self.adjust_counts(placer, row, same_group, delta);
             if !add {
                 // Freeing a property value may make parked nodes candidates again.
                 let parked = std::mem::take(&mut self.property_parked);
                 self.unpark(placer, parked);
             }
         }
-        self.update(placer, row);
+        self.rescore(placer, row);
     }
 
     /// Makes parked rows candidates again.
     fn unpark(&mut self, placer: &Placer<'_>, parked: Vec<u32>) {
         for row in parked {
             self.set_status(placer, row, CANDIDATE);
-            self.update(placer, row);
+            self.rescore(placer, row);
         }
     }
 
-    fn count(&mut self, placer: &Placer<'_>, row: u32, same_group: bool, delta: i64) {
+    fn adjust_counts(&mut self, placer: &Placer<'_>, row: u32, same_group: bool, delta: i64) {
         adjust_count(&mut self.job_count, row, delta);
         let Some(node) = placer.fleet.node(row) else { return };
         if same_group {
@@ -321,34 +326,34 @@ impl<'a, 'b> Run<'a, 'b> {
             if !self.index.spreads.is_empty() {
                 // Existing allocations may be on nodes that are not candidates and have no cached tuple.
                 let is_cached = self.statuses.get(row) == CANDIDATE;
-                let tuple = if is_cached { get(&self.tuples, row) } else { self.index.spreads.tuple(node) };
-                self.index.count(tuple, delta);
+                let tuple = if is_cached { count_at(&self.spread_tuples, row) } else { self.index.spreads.tuple(node) };
+                self.index.adjust_spread_count(tuple, delta);
             }
         }
-        self.properties.count(node, same_group, delta > 0);
+        self.properties.update_count(node, same_group, delta > 0);
     }
 
     /// Finds the best node for one allocation. Call `take` with the result before placing the next one.
-    pub fn place(&mut self, placer: &mut Placer<'_>, request: &Request) -> Option<Choice> {
+    pub fn place(&mut self, placer: &mut Placer<'_>, request: &PlacementRequest) -> Option<Choice> {
         // A node that lacked the previous allocation's volume may have this one's.
         let parked = std::mem::take(&mut self.volume_parked);
         self.unpark(placer, parked);
         if let Some(choice) = request.preferred.and_then(|row| self.place_on(placer, row, request)) {
             return Some(choice);
         }
-        let mut set_aside: Vec<Entry> = Vec::new();
+        let mut skipped: Vec<Entry> = Vec::new();
         let mut penalised: Option<(Entry, f64)> = None;
         let mut chosen = None;
         while let Some(entry) = self.index.pop() {
             let score = self.index.final_score(&entry);
-            if request.penalties.contains(&entry.row) {
-                let score = self.with_penalty(&entry);
+            if request.penalized_rows.contains(&entry.row) {
+                let score = self.penalized_score(&entry);
                 match &mut penalised {
                     Some((penalised_entry, best)) if *best < score => {
-                        set_aside.push(std::mem::replace(penalised_entry, entry));
+                        skipped.push(std::mem::replace(penalised_entry, entry));
                         *best = score;
                     }
-                    Some(_) => set_aside.push(entry),
+                    Some(_) => skipped.push(entry),
                     None => penalised = Some((entry, score)),
                 }
                 continue;
@@ -357,7 +362,7 @@ impl<'a, 'b> Run<'a, 'b> {
             if let Some((penalised_entry, best)) = penalised.take_if(|(_, best)| *best > score)
                 && let Some(resources) = self.verify(placer, penalised_entry.row, request)
             {
-                set_aside.push(entry);
+                skipped.push(entry);
                 chosen = Some((penalised_entry, best, resources));
                 break;
             }
@@ -373,26 +378,26 @@ impl<'a, 'b> Run<'a, 'b> {
             chosen = Some((penalised_entry, best, resources));
         }
         let cost = self.index.last_cost();
-        set_aside.extend(penalised.map(|(entry, _)| entry));
-        for entry in set_aside {
+        skipped.extend(penalised.map(|(entry, _)| entry));
+        for entry in skipped {
             self.index.put_back(entry);
         }
         let (entry, score, resources) = chosen?;
-        self.cost = cost;
-        let metrics = request.detailed.then(|| Arc::new(self.describe(placer, entry.row, request)));
+        self.spread_cost = cost;
+        let metrics = request.detailed.then(|| Arc::new(self.detailed_metric(placer, entry.row, request)));
         Some(Choice { row: entry.row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
     /// Tries one specific node.
-    pub fn place_on(&mut self, placer: &mut Placer<'_>, row: u32, request: &Request) -> Option<Choice> {
+    pub fn place_on(&mut self, placer: &mut Placer<'_>, row: u32, request: &PlacementRequest) -> Option<Choice> {
         if self.statuses.get(row) != CANDIDATE {
             return None;
         }
         let resources = self.verify(placer, row, request)?;
-        let meta = self.explain(placer, row, &request.penalties);
+        let meta = self.score_breakdown(placer, row, &request.penalized_rows);
         let score = meta.norm_score;
-        self.cost = Cost::default();
-        let metrics = request.detailed.then(|| Arc::new(self.describe(placer, row, request)));
+        self.spread_cost = SpreadCost::default();
+        let metrics = request.detailed.then(|| Arc::new(self.detailed_metric(placer, row, request)));
         Some(Choice { row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
@@ -401,17 +406,17 @@ impl<'a, 'b> Run<'a, 'b> {
         &mut self,
         placer: &mut Placer<'_>,
         row: u32,
-        request: &Request,
+        request: &PlacementRequest,
     ) -> Option<Option<Arc<AllocatedResources>>> {
         let node = placer.fleet.node(row)?.clone();
         if let Err(reason) = self.properties.check(&node) {
-            let reason = self.reason(reason, ExclusionKind::Distinct);
+            let reason = self.status_for_reason(reason, ExclusionKind::Distinct);
             self.exclude(placer, row, reason);
             self.property_parked.push(row);
             return None;
         }
         if let Some(reason) = self.volume_obstacle(placer, &node, request.index) {
-            let reason = self.reason(reason, ExclusionKind::Filtered);
+            let reason = self.status_for_reason(reason, ExclusionKind::Filtered);
             self.exclude(placer, row, reason);
             self.volume_parked.push(row);
             return None;
@@ -419,7 +424,7 @@ impl<'a, 'b> Run<'a, 'b> {
         match placer.offer(self.ask, row) {
             Ok(resources) => Some(resources),
             Err(dimension) => {
-                let reason = self.reason(dimension, ExclusionKind::Exhausted);
+                let reason = self.status_for_reason(dimension, ExclusionKind::Exhausted);
                 self.exclude(placer, row, reason);
                 None
             }
@@ -432,18 +437,18 @@ impl<'a, 'b> Run<'a, 'b> {
         if ask.group.volumes.is_empty() {
             return None;
         }
-        self.needs.take_if(|needs| needs.index != index);
-        let needs = self.needs.get_or_insert_with(|| Needs::new(state, ask, index, planned));
-        needs.obstacles(state, ask, node, planned).next().map(|obstacle| obstacle.metric(node))
+        self.volume_needs.take_if(|needs| needs.index != index);
+        let needs = self.volume_needs.get_or_insert_with(|| VolumeNeeds::new(state, ask, index, planned));
+        needs.obstacles(state, ask, node, planned).next().map(|obstacle| obstacle.metric_text(node))
     }
 
     /// Recomputes why a row is excluded after stops on it were reverted.
-    pub fn recheck(&mut self, placer: &mut Placer<'_>, row: u32, request: &Request) {
-        self.update(placer, row);
+    pub fn recheck(&mut self, placer: &mut Placer<'_>, row: u32, request: &PlacementRequest) {
+        self.rescore(placer, row);
         if self.statuses.get(row) == CANDIDATE
             && let Some(Some(resources)) = self.verify(placer, row, request)
         {
-            placer.withdraw(row, &resources);
+            placer.withdraw_offer(row, &resources);
         }
     }
 
@@ -452,50 +457,50 @@ impl<'a, 'b> Run<'a, 'b> {
         self.set_status(placer, row, reason);
     }
 
-    fn with_penalty(&self, entry: &Entry) -> f64 {
-        let (row, tuple) = (entry.row, get(&self.tuples, entry.row));
-        let mut scores = 2;
-        scores += u32::from(get(&self.group_count, row) > 0) + u32::from(!self.ask.affinities.is_empty());
-        crate::rank::index::mean(entry.sum - 1.0, scores, self.index.spreads.boost(tuple))
+    fn penalized_score(&self, entry: &Entry) -> f64 {
+        let (row, tuple) = (entry.row, count_at(&self.spread_tuples, entry.row));
+        let mut score_count = 2;
+        score_count += u32::from(count_at(&self.group_count, row) > 0) + u32::from(!self.ask.affinities.is_empty());
+        crate::rank::index::mean(entry.sum - 1.0, score_count, self.index.spreads.boost(tuple))
     }
 
     /// Commits a choice: charges the node, counts the allocation and rescores the node.
-    pub fn take(&mut self, placer: &mut Placer<'_>, choice: &Choice) {
+    pub fn commit(&mut self, placer: &mut Placer<'_>, choice: &Choice) {
         let row = choice.row;
-        self.index.spend(self.cost);
+        self.index.spend(self.spread_cost);
         let amount = match (self.ask.cores, placer.fleet.node(row)) {
             (1.., Some(node)) => amount_on(self.ask, node),
             _ => self.ask.amount,
         };
-        placer.fleet.charge(row, amount, 1);
+        placer.fleet.add_usage(row, amount, 1);
         if let Some(node) = placer.fleet.node(row).filter(|_| !self.ask.group.volumes.is_empty()) {
             placer.changes.add(self.ask, node.id, choice.index);
-            self.needs = None;
+            self.volume_needs = None;
         }
         if self.ask.distinct_hosts == Some(Scope::Job) || !self.properties.is_empty() {
-            placer.placed.push(row);
+            placer.placed_rows.push(row);
         }
-        self.count(placer, row, true, 1);
-        self.update(placer, row);
+        self.adjust_counts(placer, row, true, 1);
+        self.rescore(placer, row);
     }
 }
 
-fn affinity_of(ask: &Ask<'_>, node: &Node) -> f64 {
+fn affinity_score(ask: &Ask<'_>, node: &Node) -> f64 {
     let (mut sum, mut total) = (0.0, 0.0);
     for (rule, weight) in &ask.affinities {
         total += weight.abs();
-        if rule.holds(node) {
+        if rule.matches(node) {
             sum += weight;
         }
     }
     if total > 0.0 { sum / total } else { 0.0 }
 }
 
-pub(super) fn get(counts: &[u32], row: u32) -> u32 {
+pub(super) fn count_at(counts: &[u32], row: u32) -> u32 {
     counts.get(row as usize).copied().unwrap_or(0)
 }
 
-fn set<T>(values: &mut [T], row: u32, value: T) {
+fn set_at<T>(values: &mut [T], row: u32, value: T) {
     if let Some(slot) = values.get_mut(row as usize) {
         *slot = value;
     }

@@ -15,7 +15,7 @@ pub struct Amount {
 
 impl Amount {
     /// The CPU, memory and disk of a footprint.
-    pub const fn of(footprint: &Footprint) -> Self {
+    pub const fn from_footprint(footprint: &Footprint) -> Self {
         Self { cpu: footprint.cpu_shares, memory: footprint.memory_mb, disk: footprint.disk_mb }
     }
     /// The sum.
@@ -40,7 +40,7 @@ impl Amount {
     /// The first dimension in which `self` plus `extra` exceeds `capacity`. Dimensions that `extra` does not request are
     /// ignored.
     #[inline]
-    pub const fn exceeds(self, extra: Self, capacity: Self) -> Option<&'static str> {
+    pub const fn exceeded_dimension(self, extra: Self, capacity: Self) -> Option<&'static str> {
         if extra.cpu > 0 && self.cpu.saturating_add(extra.cpu) > capacity.cpu {
             Some("cpu")
         } else if extra.memory > 0 && self.memory.saturating_add(extra.memory) > capacity.memory {
@@ -65,7 +65,7 @@ pub enum Algorithm {
 
 /// The `binpack` score of a node whose use would be `used`, in 0..=1.
 #[inline]
-pub fn fill(algorithm: Algorithm, used: Amount, capacity: Amount) -> f64 {
+pub fn fit_score(algorithm: Algorithm, used: Amount, capacity: Amount) -> f64 {
     let free = |used: i64, capacity: i64| if capacity <= 0 { 0.0 } else { 1.0 - used as f64 / capacity as f64 };
     let pow10 = |exponent: f64| (exponent * std::f64::consts::LOG2_10).exp2();
     let total = pow10(free(used.cpu, capacity.cpu)) + pow10(free(used.memory, capacity.memory));
@@ -111,13 +111,13 @@ mod tests {
             (Algorithm::Spread, amount(1000, 1000), 0.0),
             (Algorithm::Spread, amount(500, 500), (2.0 * 10f64.sqrt() - 2.0) / 18.0),
         ] {
-            let score = fill(algorithm, used, amount(1000, 1000));
+            let score = fit_score(algorithm, used, amount(1000, 1000));
             assert!((score - expected).abs() < 1e-12, "{algorithm:?} {used:?}: {score} is not {expected}");
         }
     }
 
     #[test]
-    fn collisions_and_preemptions_cost_what_nomad_charges() {
+    fn anti_affinity_and_preemption_scores_match_nomad() {
         assert!((anti_affinity(1, 4) - -0.5).abs() < 1e-12);
         assert!((anti_affinity(2, 3) - -1.0).abs() < 1e-12);
         // net = 30 + 60/30 = 32
@@ -126,12 +126,12 @@ mod tests {
     }
 
     #[test]
-    fn the_first_dimension_that_does_not_fit_is_named() {
+    fn first_exceeded_dimension_is_reported() {
         let capacity = Amount { cpu: 10, memory: 10, disk: 10 };
         for (cpu, memory, disk, expected) in
             [(11, 11, 0, Some("cpu")), (10, 11, 11, Some("memory")), (0, 0, 11, Some("disk")), (10, 10, 10, None)]
         {
-            assert_eq!(Amount::default().exceeds(Amount { cpu, memory, disk }, capacity), expected);
+            assert_eq!(Amount::default().exceeded_dimension(Amount { cpu, memory, disk }, capacity), expected);
         }
     }
 }

@@ -28,7 +28,7 @@ pub struct Entry {
     pub sum: f64,
     /// The node's row.
     pub row: u32,
-    stamp: u32,
+    generation: u32,
     bucket: u32,
 }
 
@@ -51,7 +51,7 @@ impl Ord for Entry {
 
 /// The best available score, and the part of it that was traded for a better spread.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Cost {
+pub struct SpreadCost {
     best: f64,
     traded: f64,
 }
@@ -59,7 +59,7 @@ pub struct Cost {
 #[derive(Debug)]
 struct Bucket {
     tuple: u32,
-    scores: u32,
+    score_count: u32,
     heap: BinaryHeap<Entry>,
 }
 
@@ -67,76 +67,76 @@ struct Bucket {
 #[derive(Debug)]
 pub struct Index {
     buckets: Vec<Bucket>,
-    ids: HashMap<(u32, u32), u32>,
+    bucket_ids: HashMap<(u32, u32), u32>,
     by_tuple: Vec<Vec<u32>>,
     /// The final score of each bucket's top entry, or -inf for an empty bucket.
     final_scores: Vec<f64>,
     /// The current generation of each row. Entries of another generation are stale.
-    stamps: Vec<u32>,
+    generations: Vec<u32>,
     seed: u64,
-    coarse: bool,
-    spare: Vec<Vec<Entry>>,
+    is_coarse: bool,
+    spare_buffers: Vec<Vec<Entry>>,
     /// During bulk insertion: the key and bucket of the previous candidate.
     last_bucket: ((u32, u32), u32),
     pending_entries: Vec<Vec<Entry>>,
     /// The sum of the best scores so far. `traded` is the part of it that was traded for spreads.
     best_sum: f64,
     traded: f64,
-    last: Cost,
+    last_cost: SpreadCost,
     /// The group's spread state.
     pub spreads: Spreads,
 }
 
 impl Index {
-    /// Creates an empty index. `stamps` must be zeroed and as long as the fleet; `spare` holds buffers to reuse.
-    pub fn new(stamps: Vec<u32>, spare: Vec<Vec<Entry>>, seed: u64, spreads: Spreads) -> Self {
+    /// Creates an empty index. `generations` must be zeroed and as long as the fleet; `spare_buffers` holds buffers to reuse.
+    pub fn new(generations: Vec<u32>, spare_buffers: Vec<Vec<Entry>>, seed: u64, spreads: Spreads) -> Self {
         Self {
             buckets: Vec::new(),
-            ids: HashMap::new(),
+            bucket_ids: HashMap::new(),
             by_tuple: Vec::new(),
             final_scores: Vec::new(),
-            coarse: stamps.len() >= MIN_NODES_FOR_COARSE_SCORES,
-            stamps,
-            spare,
+            is_coarse: generations.len() >= MIN_NODES_FOR_COARSE_SCORES,
+            generations,
+            spare_buffers,
             last_bucket: ((u32::MAX, u32::MAX), 0),
             pending_entries: Vec::new(),
             seed,
             best_sum: 0.0,
             traded: 0.0,
-            last: Cost::default(),
+            last_cost: SpreadCost::default(),
             spreads,
         }
     }
 
     /// Returns the buffers that were passed to `new`.
     pub fn into_buffers(self) -> (Vec<u32>, Vec<Vec<Entry>>) {
-        let Self { stamps, mut spare, buckets, .. } = self;
+        let Self { generations, mut spare_buffers, buckets, .. } = self;
         for bucket in buckets {
-            let mut list = bucket.heap.into_vec();
-            list.clear();
-            spare.push(list);
+            let mut entries = bucket.heap.into_vec();
+            entries.clear();
+            spare_buffers.push(entries);
         }
         // Keep the largest buffers, and use them first.
-        spare.sort_by_key(Vec::capacity);
-        spare.drain(..spare.len().saturating_sub(MAX_SPARE_BUFFERS));
-        (stamps, spare)
+        spare_buffers.sort_by_key(Vec::capacity);
+        spare_buffers.drain(..spare_buffers.len().saturating_sub(MAX_SPARE_BUFFERS));
+        (generations, spare_buffers)
     }
 
     fn key(&self, row: u32, sum: f64) -> u64 {
         let bits = (sum as f32).to_bits();
         let ordered = if bits >> 31 == 1 { !bits } else { bits | 0x8000_0000 };
         // Keeping 7 bits of the mantissa gives steps of 0.4 to 0.8 %.
-        let ordered = if self.coarse { ordered & 0xffff_0000 } else { ordered };
+        let ordered = if self.is_coarse { ordered & 0xffff_0000 } else { ordered };
         (u64::from(ordered) << 32) | (mix(self.seed ^ u64::from(row)) >> 32)
     }
 
-    fn bucket(&mut self, tuple: u32, scores: u32) -> u32 {
-        if let Some(existing) = self.ids.get(&(tuple, scores)) {
+    fn bucket(&mut self, tuple: u32, score_count: u32) -> u32 {
+        if let Some(existing) = self.bucket_ids.get(&(tuple, score_count)) {
             return *existing;
         }
         let id = self.buckets.len() as u32;
-        self.ids.insert((tuple, scores), id);
-        self.buckets.push(Bucket { tuple, scores, heap: BinaryHeap::new() });
+        self.bucket_ids.insert((tuple, score_count), id);
+        self.buckets.push(Bucket { tuple, score_count, heap: BinaryHeap::new() });
         self.final_scores.push(f64::NEG_INFINITY);
         let position = tuple as usize;
         if self.by_tuple.len() <= position {
@@ -150,34 +150,34 @@ impl Index {
 
     /// Adds a candidate during bulk insertion, which `build_heaps` completes.
     #[inline]
-    pub fn add(&mut self, row: u32, tuple: u32, scores: u32, sum: f64) {
+    pub fn add(&mut self, row: u32, tuple: u32, score_count: u32, sum: f64) {
         let (previous_key, bucket) = self.last_bucket;
-        let bucket = if previous_key == (tuple, scores) { bucket } else { self.bucket(tuple, scores) };
-        self.last_bucket = ((tuple, scores), bucket);
+        let bucket = if previous_key == (tuple, score_count) { bucket } else { self.bucket(tuple, score_count) };
+        self.last_bucket = ((tuple, score_count), bucket);
         while self.pending_entries.len() <= bucket as usize {
-            self.pending_entries.push(self.spare.pop().unwrap_or_default());
+            self.pending_entries.push(self.spare_buffers.pop().unwrap_or_default());
         }
-        let stamp = self.stamps.get(row as usize).copied().unwrap_or(0);
-        let entry = Entry { key: self.key(row, sum), sum, row, stamp, bucket };
-        if let Some(list) = self.pending_entries.get_mut(bucket as usize) {
-            list.push(entry);
+        let generation = self.generations.get(row as usize).copied().unwrap_or(0);
+        let entry = Entry { key: self.key(row, sum), sum, row, generation, bucket };
+        if let Some(entries) = self.pending_entries.get_mut(bucket as usize) {
+            entries.push(entry);
         }
     }
 
     /// Builds the heaps from the added candidates.
     pub fn build_heaps(&mut self) {
-        for (bucket, list) in self.buckets.iter_mut().zip(std::mem::take(&mut self.pending_entries)) {
-            bucket.heap = BinaryHeap::from(list);
+        for (bucket, entries) in self.buckets.iter_mut().zip(std::mem::take(&mut self.pending_entries)) {
+            bucket.heap = BinaryHeap::from(entries);
         }
         self.spreads.refresh_all();
-        self.refresh_finals();
+        self.refresh_final_scores();
     }
 
     /// Inserts a row, or repositions it for a new score.
-    pub fn put(&mut self, row: u32, tuple: u32, scores: u32, sum: f64) {
-        let stamp = self.remove(row);
-        let bucket = self.bucket(tuple, scores);
-        let entry = Entry { key: self.key(row, sum), sum, row, stamp, bucket };
+    pub fn insert(&mut self, row: u32, tuple: u32, score_count: u32, sum: f64) {
+        let generation = self.remove(row);
+        let bucket = self.bucket(tuple, score_count);
+        let entry = Entry { key: self.key(row, sum), sum, row, generation, bucket };
         self.put_back(entry);
     }
 
@@ -186,15 +186,15 @@ impl Index {
         if let Some(bucket) = self.buckets.get_mut(entry.bucket as usize) {
             bucket.heap.push(entry);
         }
-        self.refresh_final(entry.bucket as usize);
+        self.refresh_final_score(entry.bucket as usize);
     }
 
     /// Removes a row by marking its heap entries stale.
     pub fn remove(&mut self, row: u32) -> u32 {
-        match self.stamps.get_mut(row as usize) {
-            Some(stamp) => {
-                *stamp = stamp.wrapping_add(1);
-                *stamp
+        match self.generations.get_mut(row as usize) {
+            Some(generation) => {
+                *generation = generation.wrapping_add(1);
+                *generation
             }
             None => 0,
         }
@@ -202,23 +202,23 @@ impl Index {
 
     /// Whether an entry is not stale.
     fn is_current(&self, entry: &Entry) -> bool {
-        self.stamps.get(entry.row as usize) == Some(&entry.stamp)
+        self.generations.get(entry.row as usize) == Some(&entry.generation)
     }
 
     /// The final score of an entry.
     pub fn final_score(&self, entry: &Entry) -> f64 {
         self.buckets
             .get(entry.bucket as usize)
-            .map_or(f64::NEG_INFINITY, |bucket| mean(entry.sum, bucket.scores, self.spreads.boost(bucket.tuple)))
+            .map_or(f64::NEG_INFINITY, |bucket| mean(entry.sum, bucket.score_count, self.spreads.boost(bucket.tuple)))
     }
 
     /// The cost of the entry that `pop` last returned.
-    pub fn last_cost(&self) -> Cost {
-        self.last
+    pub fn last_cost(&self) -> SpreadCost {
+        self.last_cost
     }
 
     /// Charges a chosen entry's cost to the spread budget.
-    pub fn spend(&mut self, cost: Cost) {
+    pub fn spend(&mut self, cost: SpreadCost) {
         self.best_sum += cost.best.abs();
         self.traded += cost.traded;
     }
@@ -227,10 +227,10 @@ impl Index {
     pub fn pop(&mut self) -> Option<Entry> {
         loop {
             let (position, cost) = self.best_bucket()?;
-            self.last = cost;
+            self.last_cost = cost;
             let bucket = self.buckets.get_mut(position)?;
             let entry = bucket.heap.pop();
-            self.refresh_final(position);
+            self.refresh_final_score(position);
             match entry {
                 Some(entry) if self.is_current(&entry) => return Some(entry),
                 _ => {}
@@ -238,7 +238,7 @@ impl Index {
         }
     }
 
-    fn best_bucket(&self) -> Option<(usize, Cost)> {
+    fn best_bucket(&self) -> Option<(usize, SpreadCost)> {
         let mut best = f64::NEG_INFINITY;
         let mut position = 0;
         for (bucket, score) in self.final_scores.iter().enumerate() {
@@ -250,7 +250,7 @@ impl Index {
             return None;
         }
         if self.spreads.is_empty() {
-            return Some((position, Cost { best, traded: 0.0 }));
+            return Some((position, SpreadCost { best, traded: 0.0 }));
         }
         // Spread values below their target come first, while the budget lasts.
         let budget = SPREAD_BUDGET * (self.best_sum + best.abs()) - self.traded;
@@ -262,40 +262,40 @@ impl Index {
             }
         }
         let (score, position) = chosen.1.map_or((best, position), |bucket| (chosen.0, bucket));
-        Some((position, Cost { best, traded: best - score }))
+        Some((position, SpreadCost { best, traded: best - score }))
     }
 
-    fn refresh_final(&mut self, position: usize) {
+    fn refresh_final_score(&mut self, position: usize) {
         let Some(bucket) = self.buckets.get_mut(position) else { return };
         // Drop stale entries from the top, or a bucket without live entries could rank best.
-        while bucket.heap.peek().is_some_and(|top| self.stamps.get(top.row as usize) != Some(&top.stamp)) {
+        while bucket.heap.peek().is_some_and(|top| self.generations.get(top.row as usize) != Some(&top.generation)) {
             bucket.heap.pop();
         }
-        let score = bucket.heap.peek().map(|top| mean(top.sum, bucket.scores, self.spreads.boost(bucket.tuple)));
+        let score = bucket.heap.peek().map(|top| mean(top.sum, bucket.score_count, self.spreads.boost(bucket.tuple)));
         if let Some(slot) = self.final_scores.get_mut(position) {
             *slot = score.unwrap_or(f64::NEG_INFINITY);
         }
     }
 
-    fn refresh_finals(&mut self) {
+    fn refresh_final_scores(&mut self) {
         for position in 0..self.buckets.len() {
-            self.refresh_final(position);
+            self.refresh_final_score(position);
         }
     }
 
     /// Adds or removes an allocation in the spread counts, and rescores the affected buckets.
-    pub fn count(&mut self, tuple: u32, delta: i64) {
+    pub fn adjust_spread_count(&mut self, tuple: u32, delta: i64) {
         if self.spreads.is_empty() {
             return;
         }
         self.spreads.count(tuple, delta);
         match self.spreads.refresh(tuple) {
-            None => self.refresh_finals(),
+            None => self.refresh_final_scores(),
             Some(tuples) => {
                 for tuple in tuples {
                     let buckets = self.by_tuple.get(tuple as usize).cloned().unwrap_or_default();
                     for bucket in buckets {
-                        self.refresh_final(bucket as usize);
+                        self.refresh_final_score(bucket as usize);
                     }
                 }
             }
@@ -305,8 +305,8 @@ impl Index {
 
 /// The mean of the scores, including the spread score unless it is zero.
 #[inline]
-pub fn mean(sum: f64, scores: u32, boost: f64) -> f64 {
-    if boost == 0.0 { sum / f64::from(scores.max(1)) } else { (sum + boost) / f64::from(scores + 1) }
+pub fn mean(sum: f64, score_count: u32, boost: f64) -> f64 {
+    if boost == 0.0 { sum / f64::from(score_count.max(1)) } else { (sum + boost) / f64::from(score_count + 1) }
 }
 
 #[cfg(test)]
@@ -318,15 +318,15 @@ mod tests {
     }
 
     #[test]
-    fn candidates_come_best_first_and_move_when_their_score_changes() {
+    fn candidates_pop_best_first_and_move_when_rescored() {
         let mut index = index(4);
-        for (row, scores, sum) in [(0, 1, 0.2), (1, 1, 0.9), (2, 2, 1.0), (3, 1, 0.6)] {
-            index.add(row, 0, scores, sum);
+        for (row, score_count, sum) in [(0, 1, 0.2), (1, 1, 0.9), (2, 2, 1.0), (3, 1, 0.6)] {
+            index.add(row, 0, score_count, sum);
         }
         index.build_heaps();
         let best = index.pop().unwrap();
         assert_eq!((best.row, index.final_score(&best)), (1, 0.9));
-        index.put(1, 0, 2, 0.3);
+        index.insert(1, 0, 2, 0.3);
         assert_eq!(index.pop().unwrap().row, 3);
         assert_eq!(index.pop().unwrap().row, 2, "half of 1.0");
         index.remove(0);

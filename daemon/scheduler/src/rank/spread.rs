@@ -18,13 +18,13 @@ const ABSENT: u32 = u32::MAX;
 struct Block {
     target: Target,
     /// Weight over the sum of weights.
-    share: f64,
+    relative_weight: f64,
     has_targets: bool,
     values: HashMap<String, u32>,
     /// The target count of each value, or `None` if no target covers it.
     desired: Vec<Option<f64>>,
     /// For each value, the index of its count in `used`. All values that the implicit target covers share one count.
-    pool: Vec<u32>,
+    counter_index: Vec<u32>,
     used: Vec<i64>,
     implicit_target: Option<f64>,
     /// The tuples that contain each value.
@@ -43,7 +43,7 @@ pub struct Spreads {
     /// Whether one more allocation would exceed the target of one of the tuple's values.
     full: Vec<bool>,
     count: f64,
-    lowest: f64,
+    lowest_boost: f64,
     /// The minimum and maximum count of each even spread when `boosts` was computed.
     bounds: Vec<(i64, i64)>,
     scratch: Vec<u32>,
@@ -56,12 +56,12 @@ impl Spreads {
             .iter()
             .map(|ask| Block {
                 target: ask.target.clone(),
-                share: if sum_of_weights > 0.0 { ask.weight / sum_of_weights } else { 0.0 },
+                relative_weight: if sum_of_weights > 0.0 { ask.weight / sum_of_weights } else { 0.0 },
                 has_targets: !ask.desired.is_empty(),
                 implicit_target: ask.desired.get("*").copied(),
                 values: HashMap::new(),
                 desired: Vec::new(),
-                pool: Vec::new(),
+                counter_index: Vec::new(),
                 used: Vec::new(),
                 tuples: Vec::new(),
             })
@@ -74,7 +74,7 @@ impl Spreads {
             boosts: Vec::new(),
             full: Vec::new(),
             count: count as f64,
-            lowest: -1.0,
+            lowest_boost: -1.0,
             scratch: Vec::new(),
         };
         for (block, ask) in spreads.blocks.iter_mut().zip(asks) {
@@ -145,7 +145,7 @@ impl Spreads {
     pub fn count(&mut self, tuple: u32, delta: i64) {
         let Some(values) = self.tuples.get(tuple as usize) else { return };
         for (block, value) in self.blocks.iter_mut().zip(values) {
-            if let Some(pool) = block.pool.get(*value as usize)
+            if let Some(pool) = block.counter_index.get(*value as usize)
                 && let Some(used) = block.used.get_mut(*pool as usize)
             {
                 *used = (*used + delta).max(0);
@@ -176,7 +176,7 @@ impl Spreads {
 
     /// Recomputes the scores that depend on this tuple's counts. Returns the affected tuples, or `None` for all.
     pub fn refresh(&mut self, tuple: u32) -> Option<Vec<u32>> {
-        let lowest = self.lowest;
+        let lowest = self.lowest_boost;
         let bounds_changed =
             self.blocks.iter().zip(&self.bounds).any(|(block, bounds)| !block.has_targets && block.bounds() != *bounds);
         let pooled = self.blocks.iter().any(|block| block.implicit_target.is_some());
@@ -194,7 +194,7 @@ impl Spreads {
         for tuple in &affected {
             self.rescore(*tuple as usize);
         }
-        if self.lowest < lowest {
+        if self.lowest_boost < lowest {
             self.refresh_all();
             return None;
         }
@@ -205,7 +205,7 @@ impl Spreads {
         let Some(values) = self.tuples.get(tuple) else { return };
         let mut sum = 0.0;
         for ((block, value), bounds) in self.blocks.iter().zip(values).zip(&self.bounds) {
-            sum += block.contribution(*value, *bounds, &mut self.lowest);
+            sum += block.contribution(*value, *bounds, &mut self.lowest_boost);
         }
         let full = self.blocks.iter().zip(values).any(|(block, value)| block.is_full(*value, self.count));
         if let (Some(slot), Some(is_full_slot)) = (self.boosts.get_mut(tuple), self.full.get_mut(tuple)) {
@@ -220,8 +220,8 @@ impl Block {
         self.values.insert(value.to_owned(), id);
         // Values without a target fall under the implicit target, which counts them together.
         let pooled = desired.is_none() && self.implicit_target.is_some();
-        let first = if pooled { (0..id).find(|other| self.is_pooled(*other)) } else { None };
-        self.pool.push(first.unwrap_or(id));
+        let pool_id = if pooled { (0..id).find(|other| self.is_pooled(*other)) } else { None };
+        self.counter_index.push(pool_id.unwrap_or(id));
         self.desired.push(if pooled { None } else { desired });
         self.used.push(0);
         self.tuples.push(Vec::new());
@@ -233,7 +233,7 @@ impl Block {
     }
 
     fn used(&self, value: u32) -> i64 {
-        let pool = self.pool.get(value as usize).copied().unwrap_or(value);
+        let pool = self.counter_index.get(value as usize).copied().unwrap_or(value);
         self.used.get(pool as usize).copied().unwrap_or(0)
     }
 
@@ -250,11 +250,11 @@ impl Block {
 
     /// Whether one more allocation would exceed the value's target, or its share of an even spread.
     fn is_full(&self, value: u32, count: f64) -> bool {
-        let wanted = match self.has_targets {
+        let target_count = match self.has_targets {
             true => self.desired.get(value as usize).copied().flatten().or(self.implicit_target).unwrap_or(0.0),
             false => count / self.values.len().max(1) as f64,
         };
-        value == ABSENT || (self.used(value) + 1) as f64 > (wanted - 1e-9).ceil()
+        value == ABSENT || (self.used(value) + 1) as f64 > (target_count - 1e-9).ceil()
     }
 
     fn contribution(&self, value: u32, (min, max): (i64, i64), lowest: &mut f64) -> f64 {
@@ -275,7 +275,7 @@ impl Block {
             None => -1.0,
             Some(0.0) => *lowest,
             Some(desired) => {
-                let boost = (desired - (self.used(value) + 1) as f64) / desired * self.share;
+                let boost = (desired - (self.used(value) + 1) as f64) / desired * self.relative_weight;
                 *lowest = lowest.min(boost);
                 boost
             }
@@ -294,7 +294,7 @@ mod tests {
     }
 
     fn ask(desired: &[(&str, f64)]) -> SpreadAsk {
-        let desired = desired.iter().map(|(value, wanted)| ((*value).to_owned(), *wanted)).collect::<BTreeMap<_, _>>();
+        let desired = desired.iter().map(|(value, count)| ((*value).to_owned(), *count)).collect::<BTreeMap<_, _>>();
         SpreadAsk { target: Target::Datacenter, weight: 50.0, desired }
     }
 
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_pull_by_what_they_still_miss() {
+    fn boost_is_proportional_to_the_distance_from_the_target() {
         let ask = || ask(&[("dc1", 6.0), ("dc2", 4.0)]);
         assert_eq!(boosts(ask(), &[("dc1", 2), ("dc2", 3)]), [0.5, 0.0]);
         assert_eq!(boosts(ask(), &[("dc1", 6), ("dc2", 5)]), [-1.0 / 6.0, -0.5]);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_full_when_it_has_its_part() {
+    fn value_is_full_once_it_reaches_its_target() {
         let full = |ask: SpreadAsk, used: &[(&str, i64)]| {
             let mut spreads = Spreads::new(&[ask], 50.0, 10);
             let tuples: Vec<u32> = used.iter().map(|(name, _)| spreads.tuple(&node(name))).collect();

@@ -54,7 +54,7 @@ impl Roles {
 
 impl Baseline {
     /// The newest earlier version among the regular allocations. They pin it, so it can be placed even when it is no longer tracked.
-    pub fn of(cx: &ReconcileContext<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
+    pub fn from_allocations(cx: &ReconcileContext<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
         let earlier = regular.iter().filter(|allocation| is_of_earlier_version(cx, allocation));
         let newest = earlier.max_by_key(|allocation| (allocation.job_version, allocation.deployment_id))?;
         Some(Self { version: newest.job_version, deployment: newest.deployment_id })
@@ -69,25 +69,25 @@ fn is_of_earlier_version(cx: &ReconcileContext<'_>, allocation: &Allocation) -> 
 pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: &AllocationSet) -> usize {
     // Canaries protect running allocations. A failed allocation is replaced directly, as after a revert.
     let is_update = || destructive.values().any(|item| !is_terminal(item) && is_of_earlier_version(cx, item));
-    let wanted = match cx.deployment.and_then(|item| item.task_groups.get(&group.name)) {
+    let count = match cx.deployment.and_then(|item| item.task_groups.get(&group.name)) {
         Some(state) if deployment::is_canarying(cx.deployment, &group.name) => state.desired_canaries,
         None if !cx.batch && !cx.was_deployed(&group.name) && is_update() => {
             strategy(group).map_or(0, |update| update.canary)
         }
         _ => 0,
     };
-    usize::try_from(wanted).unwrap_or(0)
+    usize::try_from(count).unwrap_or(0)
 }
 
 /// The indexes for new canaries: first those of the allocations to replace, then the lowest ones that no canary has.
-pub fn indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
+pub fn pick_indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
     let to_replace: BTreeSet<u64> = destructive.values().map(|allocation| index_of(allocation)).collect();
     to_replace.into_iter().chain(0..).filter(|index| taken.insert(*index)).take(count).collect()
 }
 
 /// The old allocations whose names promoted canaries have taken over.
 pub fn superseded(cx: &ReconcileContext<'_>, group: &str, untainted: &AllocationSet) -> Vec<AllocationId> {
-    let state = cx.latest.and_then(|found| found.task_groups.get(group));
+    let state = cx.latest_deployment.and_then(|found| found.task_groups.get(group));
     let placed = state.filter(|state| state.promoted).map_or(&[][..], |state| &state.placed_canaries);
     let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|found| !is_terminal(found));
     let (names, version): (BTreeSet<u64>, Vec<u64>) = live.map(|found| (index_of(found), found.job_version)).unzip();

@@ -6,7 +6,7 @@ use nomadd_model::{
     Allocation, AllocationStop, ClientStatus, DesiredStatus, DisconnectRules, Duration, Job, Node, NodeStatus, Time,
 };
 use nomadd_state::outcome::last_recorded_status;
-pub use nomadd_state::outcome::{has_successor, is_done, is_terminal, was_killed_by_client};
+pub use nomadd_state::outcome::{has_completed, has_successor, is_terminal, was_killed_by_client};
 
 use crate::reconcile::{AllocationSet, ReconcileContext, reason, reschedule};
 
@@ -34,7 +34,7 @@ pub fn needs_reconnect(allocation: &Allocation) -> bool {
 /// preempted, or its client stopped it although it should run. The next allocation with its name succeeds it and
 /// inherits its ephemeral disk.
 pub fn awaits_successor(job: &Job, allocation: &Allocation) -> bool {
-    let has_work = !(job.kind.is_batch() && is_done(allocation));
+    let has_work = !(job.kind.is_batch() && has_completed(allocation));
     let is_unreplaced = match allocation.desired_status {
         DesiredStatus::Run => allocation.client_status == ClientStatus::Complete && has_work,
         DesiredStatus::Evict => has_work,
@@ -48,9 +48,9 @@ pub fn awaits_successor(job: &Job, allocation: &Allocation) -> bool {
 /// Whether an allocation has been unknown for `lost_after`. The status is recorded slightly after its follow-up
 /// evaluation is planned, so that evaluation always treats it as expired.
 pub fn is_expired(cx: &ReconcileContext<'_>, allocation: &Allocation, lost_after: Duration) -> bool {
-    let until = unknown_since(allocation).plus(lost_after);
+    let expires_at = unknown_since(allocation).plus(lost_after);
     allocation.client_status == ClientStatus::Unknown
-        && (cx.follows_up(allocation) || until <= cx.now.plus(reschedule::WINDOW))
+        && (cx.is_followup_for(allocation) || expires_at <= cx.now.plus(reschedule::IMMEDIATE_WINDOW))
 }
 
 /// When an allocation became unknown.
@@ -107,9 +107,9 @@ pub fn blocks_update(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool
 /// Sets a terminal client status on stopped allocations whose node went away before reporting one. Otherwise a
 /// successor that waits for their ephemeral disk would wait forever.
 pub fn mark_terminal(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) -> Vec<AllocationStop> {
-    let is_gone = |found: &Allocation| {
-        let node = (cx.node)(found.node_id);
-        is_node_gone(node.as_deref(), cx.disconnect_rules(found))
+    let is_gone = |candidate: &Allocation| {
+        let node = (cx.node)(candidate.node_id);
+        is_node_gone(node.as_deref(), cx.disconnect_rules(candidate))
     };
     let mut stops = Vec::new();
     for allocation in allocations {

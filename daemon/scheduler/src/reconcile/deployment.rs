@@ -47,7 +47,7 @@ pub fn current<'a>(
         })
     };
     let Some(job) = job.filter(|job| !job.stop) else { return (None, cancel(text::STOPPED)) };
-    if !deployment.is_of(job) {
+    if !deployment.belongs_to_job_version(job) {
         return (None, cancel(text::NEWER));
     }
     // A successful deployment no longer limits anything.
@@ -124,7 +124,7 @@ pub fn update_budget<'a>(
 }
 
 /// Whether an allocation was never healthy and its deployment has failed. Such an allocation is not rescheduled.
-pub fn has_failed_with(current: Option<&Deployment>, allocation: &Allocation) -> bool {
+pub fn failed_with_deployment(current: Option<&Deployment>, allocation: &Allocation) -> bool {
     let has_failed = |deployment: &Deployment| {
         deployment.status == DeploymentStatus::Failed && deployment.id == allocation.deployment_id
     };

@@ -9,8 +9,8 @@ use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeSt
 
 use crate::reconcile::canary::{self, Baseline, Roles, is_canary};
 use crate::reconcile::classify::{
-    Classes, awaits_successor, blocks_update, has_successor, is_done, is_healthy, is_replaced, is_serving, is_terminal,
-    is_unreachable,
+    Classes, awaits_successor, blocks_update, has_completed, has_successor, is_healthy, is_replaced, is_serving,
+    is_terminal, is_unreachable,
 };
 use crate::reconcile::deployment::{self, strategy};
 use crate::reconcile::names::{Names, index_of};
@@ -20,13 +20,13 @@ use crate::reconcile::{
     reason, reconnect,
 };
 
-/// Reconciles the allocations of one group. `group` is `None` if the job no longer has it or is stopped. `decide`
+/// Reconciles the allocations of one group. `group` is `None` if the job no longer has it or is stopped. `decide_update`
 /// chooses how an allocation is updated, and `new_id` generates evaluation IDs.
 pub fn reconcile(
     cx: &ReconcileContext<'_>,
     group: Option<&TaskGroup>,
     allocations: Vec<Arc<Allocation>>,
-    decide: &mut dyn FnMut(&Allocation) -> Update,
+    decide_update: &mut dyn FnMut(&Allocation) -> Update,
     new_id: &mut dyn FnMut() -> EvaluationId,
 ) -> GroupResult {
     let mut result = GroupResult::default();
@@ -35,12 +35,12 @@ pub fn reconcile(
         result.complete = true;
         return result;
     };
-    Reconciler { cx, group, result: &mut result, decide, new_id }.run(allocations);
+    Reconciler { cx, group, result: &mut result, decide_update, new_id }.run(allocations);
     result
 }
 
 fn stop_all(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>, result: &mut GroupResult) {
-    let before = result.changes.len();
+    let initial_changes = result.changes.len();
     let classes = Classes::new(cx, allocations.into_iter());
     let Classes { untainted, migrate, lost, disconnecting, reconnecting } = classes;
     for allocation in lost.values() {
@@ -51,14 +51,14 @@ fn stop_all(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>, result
             result.stop(allocation, reason::NOT_NEEDED, None);
         }
     }
-    result.desired.stop += (result.changes.len() - before) as u64;
+    result.desired.stop += (result.changes.len() - initial_changes) as u64;
 }
 
 struct Reconciler<'a, 'b> {
     cx: &'b ReconcileContext<'a>,
     group: &'b TaskGroup,
     result: &'b mut GroupResult,
-    decide: &'b mut dyn FnMut(&Allocation) -> Update,
+    decide_update: &'b mut dyn FnMut(&Allocation) -> Update,
     new_id: &'b mut dyn FnMut() -> EvaluationId,
 }
 
@@ -94,7 +94,7 @@ impl Reconciler<'_, '_> {
     }
 
     fn run(&mut self, allocations: Vec<Arc<Allocation>>) {
-        let had_version = allocations.iter().any(|allocation| self.cx.is_current(allocation));
+        let has_current_version = allocations.iter().any(|allocation| self.cx.is_current(allocation));
         let (old, allocations): (Vec<_>, Vec<_>) = allocations.into_iter().partition(|allocation| {
             // A batch allocation that finished under an older version does not count for this one.
             self.cx.batch && !self.cx.is_current(allocation) && is_terminal(allocation)
@@ -102,7 +102,7 @@ impl Reconciler<'_, '_> {
         self.result.desired.ignore += old.len() as u64;
         let Roles { canaries, abandoned, regular } = Roles::new(self.cx, allocations);
         self.stop_abandoned(abandoned);
-        let baseline = Baseline::of(self.cx, &regular);
+        let baseline = Baseline::from_allocations(self.cx, &regular);
         let mut predecessors = self.unreplaced_by_index(&regular);
 
         let mut partitioned = self.partition_allocations(regular);
@@ -116,23 +116,24 @@ impl Reconciler<'_, '_> {
         );
         let destructive = self.update(&partitioned.untainted);
 
-        let wanted_canaries = canary::desired_count(self.cx, self.group, &destructive);
-        let canarying = wanted_canaries > 0;
+        let desired_canaries = canary::desired_count(self.cx, self.group, &destructive);
+        let canarying = desired_canaries > 0;
         let ready = !deployment::blocks_progress(self.cx) && !canarying;
         let mut update_budget =
             self.remaining_update_budget(&partitioned.untainted, &destructive, &partitioned.migrate, canarying);
-        let mut place = self.placements(&partitioned, self.count(), |missing| names.next(missing, self.count() as u64));
+        let mut placements =
+            self.placements(&partitioned, self.count(), |missing| names.next(missing, self.count() as u64));
         let Partition { untainted, migrate, rescheduled, .. } = partitioned;
-        for new in place.iter_mut().filter(|entry| entry.previous.is_none()) {
+        for new in placements.iter_mut().filter(|entry| entry.previous.is_none()) {
             new.previous = predecessors.remove(&new.index);
         }
-        let (place_count, update_count) = (place.len(), destructive.len() + self.result.in_place.len());
+        let (place_count, update_count) = (placements.len(), destructive.len() + self.result.in_place.len());
         // The deployment does not wait for a disconnected allocation that has a replacement.
         let replaced_in_place = self.result.in_place.iter().filter(|entry| is_replaced(entry)).count();
         let remaining = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
         self.result.desired.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired.reschedule_later = rescheduled.later.len() as u64;
-        update_budget = self.take_placements(place, &rescheduled.now, ready, update_budget);
+        update_budget = self.take_placements(placements, &rescheduled.now, ready, update_budget);
         let mut update_order: Vec<_> = destructive.values().cloned().collect();
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
@@ -152,9 +153,14 @@ impl Reconciler<'_, '_> {
         self.migrate(migrate);
         if canarying {
             self.result.baseline = baseline.zip(Some(std::mem::take(&mut self.result.place)));
-            self.place_canaries(canaries, wanted_canaries, &destructive);
+            self.place_canaries(canaries, desired_canaries, &destructive);
         }
-        self.deploy(had_version, place_count + update_count - replaced_in_place, update_count > 0, wanted_canaries);
+        self.add_to_deployment(
+            has_current_version,
+            place_count + update_count - replaced_in_place,
+            update_count > 0,
+            desired_canaries,
+        );
         self.result.complete = remaining == 0 && self.is_deployed(&untainted);
     }
 
@@ -178,13 +184,16 @@ impl Reconciler<'_, '_> {
     fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, desired: usize, destructive: &AllocationSet) {
         let partitioned = self.partition_allocations(canaries);
         self.result.desired.ignore += partitioned.untainted.len() as u64;
-        let place = self.placements(&partitioned, desired, |missing| {
-            canary::indexes(destructive, partitioned.names().into(), missing)
+        let placements = self.placements(&partitioned, desired, |missing| {
+            canary::pick_indexes(destructive, partitioned.names().into(), missing)
         });
         if !deployment::blocks_progress(self.cx) {
-            self.result.desired.canary += place.len() as u64;
-            self.result.desired.stop += place.iter().filter(|pending| pending.stops_previous.is_some()).count() as u64;
-            self.result.place.extend(place.into_iter().map(|pending| PendingPlacement { canary: true, ..pending }));
+            self.result.desired.canary += placements.len() as u64;
+            self.result.desired.stop +=
+                placements.iter().filter(|pending| pending.stops_previous.is_some()).count() as u64;
+            self.result
+                .place
+                .extend(placements.into_iter().map(|pending| PendingPlacement { canary: true, ..pending }));
             self.migrate(partitioned.migrate);
         } else {
             self.result.desired.stop += partitioned.migrate.len() as u64;
@@ -226,13 +235,13 @@ impl Reconciler<'_, '_> {
         allocations.iter().any(|allocation| {
             allocation.client_status == ClientStatus::Lost
                 && allocation.next_allocation.is_none()
-                && self.cx.is_followed_up(allocation)
+                && self.cx.has_pending_followup(allocation)
         })
     }
 
     /// The time for the follow-up evaluation of a lost allocation whose client stops it by itself
     /// (`stop_on_client_after`). It includes a margin, because follow-ups count as due slightly early.
-    fn stopped_at(&self, allocation: &Allocation) -> Option<Time> {
+    fn client_stop_time(&self, allocation: &Allocation) -> Option<Time> {
         // The client follows the version that the allocation runs, not the current one.
         let running_job = (self.cx.job_of)(allocation)?;
         let group = running_job.group(&allocation.task_group)?;
@@ -248,7 +257,7 @@ impl Reconciler<'_, '_> {
             let tasks = group.tasks.iter().filter(|task| phase_of(task) == phase);
             tasks.map(|task| phase_end.plus(task.shutdown_delay).plus(task.kill_timeout)).max().unwrap_or(phase_end)
         });
-        Some(phase_end.plus(reschedule::WINDOW))
+        Some(phase_end.plus(reschedule::IMMEDIATE_WINDOW))
     }
 
     /// The allocations that stopped without a replacement, by name index.
@@ -276,21 +285,21 @@ impl Reconciler<'_, '_> {
             let disconnecting = disconnecting || self.lacks_replacement(&allocation);
             if !disconnecting {
                 match self.disposition(&allocation) {
-                    Disposition::Stays => {
+                    Disposition::Counted => {
                         remaining.insert(id, allocation);
                         continue;
                     }
-                    Disposition::Gone => continue,
+                    Disposition::Ignored => continue,
                     Disposition::Failed => {}
                 }
             }
-            match self.due(&allocation, disconnecting) {
+            match self.reschedule_time(&allocation, disconnecting) {
                 Some((true, _)) => {
                     rescheduled.now.insert(id, allocation);
                 }
-                Some((false, at)) => {
-                    if !self.cx.is_followed_up(&allocation) {
-                        rescheduled.later.push((at, allocation.clone()));
+                Some((false, due_at)) => {
+                    if !self.cx.has_pending_followup(&allocation) {
+                        rescheduled.later.push((due_at, allocation.clone()));
                     }
                     remaining.insert(id, allocation);
                 }
@@ -316,25 +325,25 @@ impl Reconciler<'_, '_> {
             allocation.reschedule_tracker.as_ref().is_some_and(|tracker| tracker.last_reschedule == "no placement");
         if self.cx.batch {
             return match (allocation.desired_status, allocation.client_status) {
-                (DesiredStatus::Stop | DesiredStatus::Evict, _) if is_done(allocation) => Disposition::Stays,
+                (DesiredStatus::Stop | DesiredStatus::Evict, _) if has_completed(allocation) => Disposition::Counted,
                 (DesiredStatus::Stop, _) if failed_before => Disposition::Failed,
-                (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Gone,
+                (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Ignored,
                 (DesiredStatus::Run, ClientStatus::Failed) => Disposition::Failed,
-                (DesiredStatus::Run, ClientStatus::Lost) => Disposition::Gone,
-                (DesiredStatus::Run, ClientStatus::Complete) if !is_done(allocation) => Disposition::Gone,
-                (DesiredStatus::Run, _) => Disposition::Stays,
+                (DesiredStatus::Run, ClientStatus::Lost) => Disposition::Ignored,
+                (DesiredStatus::Run, ClientStatus::Complete) if !has_completed(allocation) => Disposition::Ignored,
+                (DesiredStatus::Run, _) => Disposition::Counted,
             };
         }
         match (allocation.desired_status, allocation.client_status) {
             (DesiredStatus::Stop, _) if failed_before => Disposition::Failed,
-            (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Gone,
-            (DesiredStatus::Run, ClientStatus::Complete | ClientStatus::Lost) => Disposition::Gone,
+            (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Ignored,
+            (DesiredStatus::Run, ClientStatus::Complete | ClientStatus::Lost) => Disposition::Ignored,
             (DesiredStatus::Run, _) => Disposition::Failed,
         }
     }
 
     /// Whether a failed or disconnecting allocation is due now, and its due time. `None` if it is not rescheduled.
-    fn due(&self, allocation: &Allocation, disconnecting: bool) -> Option<(bool, Time)> {
+    fn reschedule_time(&self, allocation: &Allocation, disconnecting: bool) -> Option<(bool, Time)> {
         let transition = &allocation.desired_transition;
         let marked = [transition.reschedule, transition.force_reschedule].contains(&Some(true));
         // A deployment controls its allocations until they are healthy, and marks those that may be rescheduled.
@@ -357,9 +366,9 @@ impl Reconciler<'_, '_> {
         let running_job = (self.cx.job_of)(allocation);
         let policy = reschedule::policy(running_job.as_deref(), allocation);
         // Clamp the failure time to now: the client's clock may be ahead, or this clock may have been set back.
-        let failed = reschedule::failed_at(allocation).min(now);
-        let at = reschedule::due(policy, allocation, failed)?;
-        Some((self.cx.follows_up(allocation) || at <= now.plus(reschedule::WINDOW), at))
+        let failed_at = reschedule::failed_at(allocation).min(now);
+        let due_at = reschedule::next_reschedule_time(policy, allocation, failed_at)?;
+        Some((self.cx.is_followup_for(allocation) || due_at <= now.plus(reschedule::IMMEDIATE_WINDOW), due_at))
     }
 
     /// Marks allocations as unknown, and schedules a follow-up for when they expire.
@@ -388,25 +397,23 @@ impl Reconciler<'_, '_> {
     }
 
     /// Schedules a follow-up evaluation. Those due at about the same time are merged.
-    fn schedule_follow_up(&mut self, at: Time, kind: FollowUpKind) -> EvaluationId {
-        let known = self
-            .result
-            .follow_ups
-            .iter()
-            .find(|later| later.kind == kind && at >= later.at && at.since(later.at) < reschedule::BATCH);
-        if let Some(later) = known {
+    fn schedule_follow_up(&mut self, due_at: Time, kind: FollowUpKind) -> EvaluationId {
+        let existing = self.result.follow_ups.iter().find(|later| {
+            later.kind == kind && due_at >= later.due_at && due_at.since(later.due_at) < reschedule::BATCH_WINDOW
+        });
+        if let Some(later) = existing {
             return later.id;
         }
         let id = (self.new_id)();
-        self.result.follow_ups.push(FollowUp { id, at, kind });
+        self.result.follow_ups.push(FollowUp { id, due_at, kind });
         id
     }
 
     fn schedule_delayed_reschedules(&mut self, later: &[(Time, Arc<Allocation>)]) {
         let mut later = later.to_vec();
-        later.sort_by_key(|(at, allocation)| (*at, allocation.id));
-        for (at, allocation) in later {
-            let followup = self.schedule_follow_up(at, FollowUpKind::Reschedule);
+        later.sort_by_key(|(due_at, allocation)| (*due_at, allocation.id));
+        for (due_at, allocation) in later {
+            let followup = self.schedule_follow_up(due_at, FollowUpKind::Reschedule);
             self.result.changes.push(AllocationChange {
                 allocation,
                 stop: false,
@@ -420,9 +427,9 @@ impl Reconciler<'_, '_> {
     /// Stops lost allocations. Returns whether replacements must wait until the clients have stopped them.
     fn stop_lost(&mut self, lost: &AllocationSet) -> bool {
         // The group waits for the last of them.
-        let stopped_at = lost.values().filter_map(|allocation| self.stopped_at(allocation)).max();
+        let stopped_at = lost.values().filter_map(|allocation| self.client_stop_time(allocation)).max();
         let followup =
-            stopped_at.map_or(EvaluationId::NONE, |at| self.schedule_follow_up(at, FollowUpKind::ClientStop));
+            stopped_at.map_or(EvaluationId::NONE, |due_at| self.schedule_follow_up(due_at, FollowUpKind::ClientStop));
         for allocation in lost.values() {
             self.result.changes.push(AllocationChange {
                 allocation: allocation.clone(),
@@ -481,7 +488,7 @@ impl Reconciler<'_, '_> {
             .filter(|(_, candidate)| self.count() == 0 || !is_replaced(candidate))
             .map(|(id, candidate)| (*id, candidate.clone()))
             .collect();
-        let before: BTreeSet<_> = stoppable.keys().copied().collect();
+        let stoppable_ids: BTreeSet<_> = stoppable.keys().copied().collect();
         surplus -= self.stop_matching(&mut stoppable, names, surplus, failed);
         // Each index of a batch job is a distinct part of its work.
         let is_batch = self.cx.batch;
@@ -492,7 +499,7 @@ impl Reconciler<'_, '_> {
             self.stop_matching(&mut stoppable, names, surplus, |allocation| highest.contains(&index_of(allocation)));
         // Names can be duplicated, in which case any allocation is stopped.
         self.stop_matching(&mut stoppable, names, surplus, |_| true);
-        for id in before.iter().filter(|id| !stoppable.contains_key(id)) {
+        for id in stoppable_ids.iter().filter(|id| !stoppable.contains_key(id)) {
             untainted.remove(id);
         }
     }
@@ -505,8 +512,8 @@ impl Reconciler<'_, '_> {
         names: &mut Names,
         limit: usize,
     ) -> usize {
-        let all = untainted.values().chain(migrate.values()).chain(due.values());
-        let highest = Names::new(all).take_highest(limit);
+        let candidates = untainted.values().chain(migrate.values()).chain(due.values());
+        let highest = Names::new(candidates).take_highest(limit);
         let should_stop = |allocation: &Allocation| {
             let has_finished =
                 allocation.client_status.is_terminal() && allocation.client_status != ClientStatus::Failed;
@@ -529,23 +536,23 @@ impl Reconciler<'_, '_> {
         limit: usize,
         predicate: impl Fn(&Allocation) -> bool,
     ) -> usize {
-        let mut chosen: Vec<_> = set.values().filter(|allocation| predicate(allocation)).cloned().collect();
-        chosen.sort_by_key(|allocation| std::cmp::Reverse(index_of(allocation)));
-        chosen.truncate(limit);
-        for allocation in &chosen {
+        let mut selected: Vec<_> = set.values().filter(|allocation| predicate(allocation)).cloned().collect();
+        selected.sort_by_key(|allocation| std::cmp::Reverse(index_of(allocation)));
+        selected.truncate(limit);
+        for allocation in &selected {
             set.remove(&allocation.id);
             names.free(index_of(allocation));
             self.result.stop(allocation, reason::NOT_NEEDED, None);
         }
-        self.result.desired.stop += chosen.len() as u64;
-        chosen.len()
+        self.result.desired.stop += selected.len() as u64;
+        selected.len()
     }
 
     /// Applies the new version in place where possible, and returns the allocations to replace.
     fn update(&mut self, untainted: &AllocationSet) -> AllocationSet {
         let mut destructive = AllocationSet::new();
         for (id, allocation) in untainted {
-            match (self.decide)(allocation) {
+            match (self.decide_update)(allocation) {
                 Update::Ignore => self.result.desired.ignore += 1,
                 Update::InPlace => {
                     self.result.desired.in_place_update += 1;
@@ -580,7 +587,7 @@ impl Reconciler<'_, '_> {
         let awaits_reschedule = |allocation: &&Arc<Allocation>| {
             allocation.client_status == ClientStatus::Failed
                 && Some(version(allocation)) > newest
-                && self.due(allocation, false).is_some()
+                && self.reschedule_time(allocation, false).is_some()
         };
         // The deployment already counts its own allocations that are not yet healthy.
         let is_health_undecided = |allocation: &Allocation| {
@@ -617,7 +624,7 @@ impl Reconciler<'_, '_> {
         if *waits_for_client_stop {
             return Vec::new();
         }
-        let mut place: Vec<PendingPlacement> = by_index(due)
+        let mut placements: Vec<PendingPlacement> = sorted_by_index(due)
             .into_iter()
             .map(|allocation| PendingPlacement {
                 index: index_of(&allocation),
@@ -629,12 +636,12 @@ impl Reconciler<'_, '_> {
             .collect();
         let mut existing =
             untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
-        for allocation in by_index(lost).into_iter().filter(|allocation| !is_replaced(allocation)) {
+        for allocation in sorted_by_index(lost).into_iter().filter(|allocation| !is_replaced(allocation)) {
             if existing >= count {
                 break;
             }
             existing += 1;
-            place.push(PendingPlacement {
+            placements.push(PendingPlacement {
                 index: index_of(&allocation),
                 reschedule: false,
                 stops_previous: None,
@@ -643,7 +650,7 @@ impl Reconciler<'_, '_> {
             });
         }
         for index in new_indexes(count.saturating_sub(existing)) {
-            place.push(PendingPlacement {
+            placements.push(PendingPlacement {
                 index,
                 previous: None,
                 reschedule: false,
@@ -651,31 +658,31 @@ impl Reconciler<'_, '_> {
                 canary: false,
             });
         }
-        place
+        placements
     }
 
     /// Accepts the placements that the deployment allows, and returns the remaining limit for updates.
     fn take_placements(
         &mut self,
-        place: Vec<PendingPlacement>,
+        placements: Vec<PendingPlacement>,
         due: &AllocationSet,
         ready: bool,
         update_budget: usize,
     ) -> usize {
         let desired = &mut self.result.desired;
         if ready {
-            desired.place += place.len() as u64;
+            desired.place += placements.len() as u64;
             let failed = due.values().filter(|allocation| allocation.client_status == ClientStatus::Failed).count();
             desired.stop += failed as u64;
-            let remaining = update_budget.saturating_sub(place.len());
-            self.result.place.extend(place);
+            let remaining = update_budget.saturating_sub(placements.len());
+            self.result.place.extend(placements);
             return remaining;
         }
         // An allocation that was running and is gone is still replaced, unless it caused the deployment to fail.
         let current = self.cx.deployment;
-        for pending in place {
+        for pending in placements {
             let allowed = match &pending.previous {
-                Some(previous) => !pending.reschedule || !deployment::has_failed_with(current, previous),
+                Some(previous) => !pending.reschedule || !deployment::failed_with_deployment(current, previous),
                 // It could not be placed earlier, or its predecessor was garbage collected.
                 None => deployment::allows_new_placements(current, &self.group.name),
             };
@@ -690,7 +697,7 @@ impl Reconciler<'_, '_> {
 
     fn migrate(&mut self, migrate: AllocationSet) {
         self.result.desired.migrate += migrate.len() as u64;
-        for allocation in by_index(&migrate) {
+        for allocation in sorted_by_index(&migrate) {
             self.result.stop(&allocation, reason::MIGRATING, None);
             if allocation.desired_transition.migrate_disable_placement == Some(true) {
                 continue;
@@ -706,8 +713,8 @@ impl Reconciler<'_, '_> {
     }
 
     /// Adds the group to a new deployment, if this version needs one.
-    fn deploy(&mut self, had_version: bool, total: usize, updates: bool, canaries: usize) {
-        if self.cx.batch || had_version && !updates || total == 0 {
+    fn add_to_deployment(&mut self, has_current_version: bool, total: usize, has_updates: bool, canaries: usize) {
+        if self.cx.batch || has_current_version && !has_updates || total == 0 {
             return;
         }
         let Some(update) = strategy(self.group) else { return };
@@ -720,9 +727,9 @@ impl Reconciler<'_, '_> {
 /// The disposition of an allocation on a healthy node.
 enum Disposition {
     /// It counts towards the group's count.
-    Stays,
+    Counted,
     /// It does not count.
-    Gone,
+    Ignored,
     /// It may need rescheduling.
     Failed,
 }
@@ -732,8 +739,8 @@ fn needs_no_stop(allocation: &Allocation) -> bool {
     allocation.client_status != ClientStatus::Failed && allocation.desired_transition.force_reschedule != Some(true)
 }
 
-fn by_index(set: &AllocationSet) -> Vec<Arc<Allocation>> {
-    let mut all: Vec<_> = set.values().cloned().collect();
-    all.sort_by_key(|allocation| (index_of(allocation), allocation.id));
-    all
+fn sorted_by_index(set: &AllocationSet) -> Vec<Arc<Allocation>> {
+    let mut sorted: Vec<_> = set.values().cloned().collect();
+    sorted.sort_by_key(|allocation| (index_of(allocation), allocation.id));
+    sorted
 }

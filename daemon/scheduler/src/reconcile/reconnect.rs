@@ -5,13 +5,13 @@ use std::sync::Arc;
 use nomadd_model::{Allocation, ClientStatus, DesiredStatus, Job, NodeStatus, Time};
 
 use crate::reconcile::AllocationChange;
-use crate::reconcile::classify::{is_done, is_healthy, is_serving, is_terminal, needs_reconnect};
+use crate::reconcile::classify::{has_completed, is_healthy, is_serving, is_terminal, needs_reconnect};
 use crate::reconcile::{AllocationSet, GroupResult, ReconcileContext, deployment, reason};
 
 /// Keeps treating allocations as unknown while their node is still disconnected. A client's update can arrive before
 /// its heartbeat, and a flapping node is held back. The replacement stays until the node is ready, and only then is one
 /// of the two chosen.
-pub fn await_nodes(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) {
+pub fn keep_unknown_until_node_ready(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) {
     for allocation in allocations {
         let has_reported = matches!(allocation.client_status, ClientStatus::Running | ClientStatus::Pending);
         let should_run = allocation.desired_status == DesiredStatus::Run;
@@ -51,13 +51,14 @@ pub fn reconcile(
             continue;
         }
         // If a replacement has completed the batch work, keeping the original would displace another part of that work.
-        let is_redundant = cx.batch && untainted.values().any(|other| other.name == original.name && is_done(other));
+        let is_redundant =
+            cx.batch && untainted.values().any(|other| other.name == original.name && has_completed(other));
         let transition = &original.desired_transition;
-        let unwanted = is_redundant
+        let must_stop = is_redundant
             || is_outdated(cx, &original)
             || original.desired_status != DesiredStatus::Run
             || [transition.migrate, transition.reschedule, transition.force_reschedule].contains(&Some(true));
-        if unwanted {
+        if must_stop {
             result.desired.stop += 1;
             result.stop(&original, reason::NOT_NEEDED, None);
             continue;
@@ -69,14 +70,14 @@ pub fn reconcile(
             .cloned()
             .collect();
         let job = (cx.job_of)(&original);
-        let loses = replacements.iter().any(|replacement| {
+        let original_loses = replacements.iter().any(|replacement| {
             let update_started = !cx.is_current(&original)
                 && cx.is_current(replacement)
                 && replacement.client_status != ClientStatus::Unknown;
             update_started && is_next_to_update(cx, &original, untainted)
                 || replacement_wins(job.as_deref(), &original, replacement)
         });
-        if loses {
+        if original_loses {
             result.desired.stop += 1;
             result.stop(&original, reason::NOT_NEEDED, None);
             continue;
@@ -137,8 +138,8 @@ fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allo
             (original, replacement) => original.is_none() && replacement.is_some(),
         },
         _ => {
-            let runs = |allocation: &Allocation| allocation.client_status == ClientStatus::Running;
-            best_score(replacement) > best_score(original) && (runs(replacement) || !runs(original))
+            let is_running = |allocation: &Allocation| allocation.client_status == ClientStatus::Running;
+            best_score(replacement) > best_score(original) && (is_running(replacement) || !is_running(original))
         }
     }
 }

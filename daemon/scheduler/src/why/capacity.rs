@@ -14,7 +14,7 @@ use crate::rank::binpack::Amount;
 /// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
 pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
     let Some(requested) = nodes.first().map(|node| amount_on(ask, node)) else { return };
-    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(most_free(fleet, nodes)) {
+    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
         if let Some((max_free, node)) = best.filter(|(max_free, _)| *max_free < requested) {
             explanation.reasons.push(format!(
                 "none of these has enough free {dimension} either: largest free {dimension} is {max_free} {unit} on node {}, \
@@ -31,7 +31,7 @@ fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'st
 }
 
 /// The largest free amount in each dimension, with the node that has it.
-fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
+fn largest_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
     let mut best = [None; 3];
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
@@ -58,12 +58,12 @@ pub(super) fn explain_resources(
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
         match row.exhausted_dimension(amount_on(ask, node)) {
             Some(dimension) => *exhausted.entry(dimension).or_default() += 1,
-            None if cores_free(state, node) < ask.cores => out_of_cores += 1,
+            None if free_core_count(state, node) < ask.cores => out_of_cores += 1,
             None => fitting.push(*node),
         }
     }
     let requested = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
-    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(most_free(fleet, nodes)) {
+    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
         let (Some(count), Some((max_free, node))) = (exhausted.get(dimension), best) else { continue };
         explanation.reasons.push(format!(
             "{count} of {} suitable nodes lack enough free {dimension}: largest free {dimension} is {max_free} {unit} \
@@ -99,9 +99,9 @@ pub(super) fn explain_resources(
     }
 }
 
-fn cores_free(state: &State, node: &Node) -> usize {
+fn free_core_count(state: &State, node: &Node) -> usize {
     let usage = state.node_usage(node.id);
-    usable_cores(node).into_iter().filter(|core| !usage.is_some_and(|usage| usage.core_is_taken(*core))).count()
+    usable_cores(node).into_iter().filter(|core| !usage.is_some_and(|usage| usage.is_core_reserved(*core))).count()
 }
 
 /// The advice for a group that is larger than every one of `nodes`, even if they ran nothing else.

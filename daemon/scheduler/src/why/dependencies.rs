@@ -3,7 +3,7 @@
 use nomadd_model::{DependencyState, DependencyStatus, Job, TaskGroup};
 use nomadd_state::{Gates, State};
 
-use super::{Explanation, command};
+use super::{Explanation, format_command};
 
 pub(super) fn explain(state: &State, job: &Job, group: &TaskGroup, gates: &Gates, explanation: &mut Explanation) {
     let applies = |status: &&DependencyStatus| status.group.is_empty() || status.group == group.name;
@@ -16,13 +16,13 @@ pub(super) fn explain(state: &State, job: &Job, group: &TaskGroup, gates: &Gates
         });
         let suggestion = match state.job(&job.namespace, name) {
             _ if *is_group && status.state == DependencyState::Failed => {
-                let retry = command("job eval -force-reschedule", &job.namespace, &job.id);
+                let retry = format_command("job eval -force-reschedule", &job.namespace, &job.id);
                 format!("retry the failed step with {retry}, or fix the job and run it again")
             }
             _ if *is_group => continue,
             None => format!("run job {name:?} in namespace {:?}, or correct the name in depends_on", job.namespace),
-            Some(other) if other.stop => format!("start it with {}", command("job start", &job.namespace, name)),
-            Some(_) => format!("see {}", command("job why", &job.namespace, name)),
+            Some(other) if other.stop => format!("start it with {}", format_command("job start", &job.namespace, name)),
+            Some(_) => format!("see {}", format_command("job why", &job.namespace, name)),
         };
         explanation.suggestions.push(suggestion);
     }

@@ -18,12 +18,12 @@ pub(super) type Obstacle = (String, String);
 
 /// Checks that a node is ready and in the job's pool and datacenters.
 pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
-    let none = String::new;
+    let no_help = String::new;
     if node.status != NodeStatus::Ready {
-        return Err((format!("are {}", node.status), none()));
+        return Err((format!("are {}", node.status), no_help()));
     }
     if node.drain || node.drain_strategy.is_some() {
-        return Err(("are being drained".to_owned(), none()));
+        return Err(("are being drained".to_owned(), no_help()));
     }
     if !fleet::is_ready(node) {
         let help = "make nodes eligible with `nomadctl node eligibility -enable NODE`".to_owned();
@@ -38,25 +38,25 @@ pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
         let help = format!("set `node_pool` to one that has nodes, such as {:?}", node.node_pool);
         Err((format!("are not in node pool {:?}", job.node_pool), help))
     } else {
-        let wanted = job.datacenters.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+        let datacenters = job.datacenters.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
         let help = format!("add {:?} to `datacenters`", node.datacenter);
-        Err((format!("are not in datacenter {wanted}"), help))
+        Err((format!("are not in datacenter {datacenters}"), help))
     }
 }
 
 /// The distinct reasons that a ready node cannot run the group. Empty if it can.
-pub(super) fn all(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
-    let Err(first) = feasible::verdict(ask, node) else { return Vec::new() };
+pub(super) fn collect(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
+    let Err(first) = feasible::check_all(ask, node) else { return Vec::new() };
     let excluded = |reason| (format!("are excluded: {reason}"), String::new());
     let mut obstacles: Vec<Obstacle> =
-        ask.rules().filter(|rule| !rule.holds(node)).map(|rule| violated(rule, node)).collect();
-    obstacles.extend(features(ask, node));
-    obstacles.extend(drivers(ask, node));
+        ask.rules().filter(|rule| !rule.matches(node)).map(|rule| constraint_obstacle(rule, node)).collect();
+    obstacles.extend(feature_obstacle(ask, node));
+    obstacles.extend(driver_obstacle(ask, node));
     // Missing CNI plugins, reported above, already explain a missing bridge.
-    if !ask.rules().any(|rule| is_cni_constraint(rule) && !rule.holds(node)) {
+    if !ask.rules().any(|rule| is_cni_constraint(rule) && !rule.matches(node)) {
         obstacles.extend(feasible::check_network(ask, node).err().map(excluded));
     }
-    obstacles.extend(feasible::missing_volumes(ask, node).map(|source| volume(source, node)));
+    obstacles.extend(feasible::missing_volumes(ask, node).map(|source| volume_obstacle(source, node)));
     if obstacles.is_empty() {
         obstacles.push(excluded(first));
     }
@@ -70,11 +70,12 @@ fn is_cni_constraint(rule: &Rule) -> bool {
     matches!(&rule.left, Target::Attribute(key) if key.starts_with(CNI_PLUGINS))
 }
 
-fn violated(rule: &Rule, node: &Node) -> Obstacle {
+fn constraint_obstacle(rule: &Rule, node: &Node) -> Obstacle {
     let (id, name) = (node.id.to_string(), &node.name);
     let help = match rule.left.resolve(node, &id) {
         Some(value) => {
-            let cause = rule.right.resolve(node, &id).and_then(|right| rule.test.incomparable(value, right));
+            let cause =
+                rule.right.resolve(node, &id).and_then(|right| rule.predicate.incomparable_reason(value, right));
             let cause = cause.map(|cause| format!(", which {cause}")).unwrap_or_default();
             format!("change the constraint `{}`: on {name} it is {value:?}{cause}", rule.text)
         }
@@ -91,7 +92,7 @@ fn violated(rule: &Rule, node: &Node) -> Obstacle {
     (format!("do not satisfy `{}`", rule.text), help)
 }
 
-fn features(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
+fn feature_obstacle(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
     let missing: Vec<_> = feasible::missing_features(ask, node).into_iter().map(Feature::as_str).collect();
     let reason = format!("run a release of nomadd without support for {}", missing.join(", "));
     (!missing.is_empty()).then(|| (reason, String::new()))
@@ -102,15 +103,15 @@ pub(super) fn upgrade_advice(ask: &Ask<'_>, nodes: &[&Node]) -> Option<String> {
     let outdated = nodes.iter().filter(|node| !feasible::missing_features(ask, node).is_empty());
     let mut names: Vec<&str> = outdated.map(|node| node.name.as_str()).collect();
     names.sort_unstable();
-    let more = match names.len().saturating_sub(MAX_NAMED) {
+    let suffix = match names.len().saturating_sub(MAX_NAMED) {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
     names.truncate(MAX_NAMED);
-    (!names.is_empty()).then(|| format!("upgrade nomadd on {}{more}", names.join(", ")))
+    (!names.is_empty()).then(|| format!("upgrade nomadd on {}{suffix}", names.join(", ")))
 }
 
-fn drivers(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
+fn driver_obstacle(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
     let missing = feasible::missing_drivers(ask, node);
     if missing.is_empty() {
         return None;
@@ -127,7 +128,7 @@ fn drivers(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
     Some((format!("lack driver {names}"), help))
 }
 
-fn volume(source: &str, node: &Node) -> Obstacle {
+fn volume_obstacle(source: &str, node: &Node) -> Obstacle {
     if node.host_volumes.get(source).is_some_and(|volume| volume.read_only) {
         let help =
             format!("set `read_only = true` in the `volume` whose source is {source:?}, if nothing writes there");

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use nomadd_model::{Allocation, Node};
 use nomadd_state::{State, allocation_index};
 
-use super::command;
+use super::format_command;
 use crate::ask::Ask;
-use crate::feasible::volumes::{Needs, Obstacle, Planned, plugin_of};
+use crate::feasible::volumes::{PlannedVolumes, VolumeNeeds, VolumeObstacle, plugin_id};
 use crate::placer::is_live;
 
 /// How many unplaced allocations with per-allocation volumes are examined.
@@ -22,21 +22,21 @@ pub(super) enum Finding {
 }
 
 /// The volumes of the unplaced allocations.
-pub(super) struct Unplaced<'a> {
-    needs: Vec<Needs<'a>>,
-    planned: Planned,
+pub(super) struct UnplacedVolumes<'a> {
+    needs: Vec<VolumeNeeds<'a>>,
+    planned: PlannedVolumes,
 }
 
-impl<'a> Unplaced<'a> {
+impl<'a> UnplacedVolumes<'a> {
     pub(super) fn new(state: &State, ask: &Ask<'a>) -> Self {
         let (job, group) = (ask.job, ask.group);
-        let (mut planned, mut placed) = (Planned::default(), BTreeSet::new());
+        let (mut planned, mut placed) = (PlannedVolumes::default(), BTreeSet::new());
         // Only volumes depend on the other allocations, so most groups skip the scan.
-        let all = (!group.volumes.is_empty()).then(|| state.allocations_by_job(&job.namespace, &job.id));
-        let live = all.into_iter().flatten().filter(|existing| is_live(existing));
+        let job_allocations = (!group.volumes.is_empty()).then(|| state.allocations_by_job(&job.namespace, &job.id));
+        let live = job_allocations.into_iter().flatten().filter(|existing| is_live(existing));
         for allocation in live.filter(|existing| existing.task_group == group.name) {
             // An allocation of an older version would be stopped for its replacement.
-            match allocation.is_of(job) {
+            match allocation.belongs_to_job_version(job) {
                 true => placed.insert(allocation_index(allocation)),
                 false => planned.stopped.insert(allocation.id),
             };
@@ -44,84 +44,88 @@ impl<'a> Unplaced<'a> {
         let count = if job.kind.is_system() { 1 } else { u64::try_from(group.count).unwrap_or(0) };
         let indexes = (0..count).filter(|index| job.kind.is_system() || !placed.contains(index));
         let examined = if ask.has_volume_per_allocation() { MAX_EXAMINED } else { 1 };
-        let needs = indexes.take(examined).map(|index| Needs::new(state, ask, index, &planned)).collect();
+        let needs = indexes.take(examined).map(|index| VolumeNeeds::new(state, ask, index, &planned)).collect();
         Self { needs, planned }
     }
 
     /// The obstacles on a node. Empty if at least one allocation could get its volumes there.
     pub(super) fn findings(&self, state: &State, ask: &Ask<'_>, node: &Node) -> Vec<Finding> {
-        let mut all = BTreeSet::new();
+        let mut all_obstacles = BTreeSet::new();
         for needs in &self.needs {
             let obstacles: Vec<_> = needs.obstacles(state, ask, node, &self.planned).collect();
             if obstacles.is_empty() {
                 return Vec::new();
             }
-            all.extend(obstacles);
+            all_obstacles.extend(obstacles);
         }
         // Nodes that lack an ordinary host volume are reported with the other obstacles of their class.
         let is_reported = crate::feasible::missing_volumes(ask, node).next().is_some();
-        all.retain(|obstacle| !(is_reported && matches!(obstacle, Obstacle::HostMissing { .. })));
-        all.into_iter().map(|obstacle| finding(state, &ask.job.namespace, node, obstacle)).collect()
+        all_obstacles.retain(|obstacle| !(is_reported && matches!(obstacle, VolumeObstacle::HostMissing { .. })));
+        all_obstacles.into_iter().map(|obstacle| describe_obstacle(state, &ask.job.namespace, node, obstacle)).collect()
     }
 }
 
-fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> Finding {
+fn describe_obstacle(state: &State, namespace: &str, node: &Node, obstacle: VolumeObstacle) -> Finding {
     use Finding::{General, PerNode};
-    let status = |id: &str| format!("see {}", command("volume status", namespace, id));
+    let status = |id: &str| format!("see {}", format_command("volume status", namespace, id));
     match obstacle {
-        Obstacle::CsiMissing { id } => General(
+        VolumeObstacle::CsiMissing { id } => General(
             format!("CSI volume {id} does not exist in namespace {namespace:?}"),
             format!(
                 "add it with {} or {}, or give the job's `volume` a `create` block",
-                command("volume create", namespace, "FILE"),
-                command("volume register", namespace, "FILE")
+                format_command("volume create", namespace, "FILE"),
+                format_command("volume register", namespace, "FILE")
             ),
         ),
-        Obstacle::CsiUnusable { id, reason } => General(reason, status(&id)),
-        Obstacle::Claimed { id, holder, .. } => General(holder, format!("stop the job that holds it; {}", status(&id))),
-        Obstacle::NoController { plugin, .. } => General(no_controller(&plugin), plugin_status(&plugin)),
-        Obstacle::PluginMissing { plugin } => PerNode(
+        VolumeObstacle::CsiUnusable { id, reason } => General(reason, status(&id)),
+        VolumeObstacle::Claimed { id, holder, .. } => {
+            General(holder, format!("stop the job that holds it; {}", status(&id)))
+        }
+        VolumeObstacle::NoController { plugin, .. } => {
+            General(no_controller_reason(&plugin), plugin_status_suggestion(&plugin))
+        }
+        VolumeObstacle::PluginMissing { plugin } => PerNode(
             format!("do not run CSI plugin {plugin}"),
             format!("run the node plugin of {plugin} there, usually as a system job"),
         ),
-        Obstacle::PluginUnhealthy { plugin, description } => {
-            PerNode(format!("have an unhealthy CSI plugin {plugin}: {description}"), plugin_status(&plugin))
+        VolumeObstacle::PluginUnhealthy { plugin, description } => {
+            PerNode(format!("have an unhealthy CSI plugin {plugin}: {description}"), plugin_status_suggestion(&plugin))
         }
-        Obstacle::PluginFull { plugin } => {
+        VolumeObstacle::PluginFull { plugin } => {
             PerNode(format!("have as many volumes as CSI plugin {plugin} can attach"), "add a node".to_owned())
         }
-        Obstacle::Topology { id } => PerNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
-        Obstacle::HostMissing { name } => PerNode(
+        VolumeObstacle::Topology { id } => PerNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
+        VolumeObstacle::HostMissing { name } => PerNode(
             format!("lack host volume {name:?}"),
-            format!("create it with {}", command("volume create", namespace, "FILE")),
+            format!("create it with {}", format_command("volume create", namespace, "FILE")),
         ),
-        Obstacle::HostPluginMissing { plugin } => PerNode(
+        VolumeObstacle::HostPluginMissing { plugin } => PerNode(
             format!("lack host volume plugin {plugin}"),
             format!("put {plugin} into the `host_volume_plugin_dir` of {}", node.name),
         ),
-        Obstacle::HostCapability { name, access_mode } => PerNode(
+        VolumeObstacle::HostCapability { name, access_mode } => PerNode(
             format!("have host volume {name:?} without the capability {access_mode}"),
             "set `access_mode` in the job's `volume` to a capability of the volume".to_owned(),
         ),
-        Obstacle::HostInUse { name } => PerNode(
+        VolumeObstacle::HostInUse { name } => PerNode(
             format!("have a writer on host volume {name:?}, which admits only one"),
             "stop that writer, or use the access mode single-node-multi-writer".to_owned(),
         ),
-        Obstacle::HostStatic { name } => PerNode(
+        VolumeObstacle::HostStatic { name } => PerNode(
             format!("have {name:?} as a static host volume, which cannot be sticky"),
             "remove `sticky`, or use a dynamic host volume".to_owned(),
         ),
-        Obstacle::HostElsewhere { name, node, claim } => {
-            let home = state.node(node).map_or_else(
+        VolumeObstacle::HostOnOtherNode { name, node, claim } => {
+            let data_node = state.node(node).map_or_else(
                 || format!("{}, which is gone", node.short()),
                 |node| format!("{}, which is {}", node.name, node.status),
             );
             let abandon_command = match claim {
-                Some(claim) => command("volume claim delete", namespace, &claim),
-                None => command("volume delete -type host", namespace, "ID"),
+                Some(claim) => format_command("volume claim delete", namespace, &claim),
+                None => format_command("volume delete -type host", namespace, "ID"),
             };
             PerNode(
-                format!("do not have the data of host volume {name:?}: that is on node {home}"),
+                format!("do not have the data of host volume {name:?}: that is on node {data_node}"),
                 format!(
                     "free capacity on that node or bring it back; to start without the data, run {abandon_command}"
                 ),
@@ -130,41 +134,41 @@ fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> F
     }
 }
 
-fn no_controller(plugin: &str) -> String {
+fn no_controller_reason(plugin: &str) -> String {
     format!("CSI plugin {plugin} has no healthy controller")
 }
 
-fn plugin_status(plugin: &str) -> String {
+fn plugin_status_suggestion(plugin: &str) -> String {
     format!("see `nomadctl plugin status {plugin}`")
 }
 
 /// The reasons that a placed allocation has not got its CSI volumes, each with a remedy.
 pub(super) fn pending_reasons(state: &State, allocation: &Allocation) -> Vec<(String, Option<String>)> {
-    let group = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
+    let group = state.job_for_allocation(allocation).and_then(|job| job.group(&allocation.task_group));
     let Some((group, node)) = group.zip(state.node(allocation.node_id)) else { return Vec::new() };
-    let mut waits = Vec::new();
+    let mut reasons = Vec::new();
     for request in group.volumes.values().filter(|request| request.is_csi()) {
         let id = request.source_for(allocation_index(allocation));
         let stored = state.csi_volume(&allocation.namespace, &id);
         if let Some(stored) = stored.filter(|stored| stored.claim(allocation.id).is_none())
-            && let Ok(modes) = stored.modes(&request.access_mode, &request.attachment_mode, request.read_only)
+            && let Ok(modes) = stored.resolve_modes(&request.access_mode, &request.attachment_mode, request.read_only)
             && let Some(conflict) = stored.conflicts(&modes.access_mode, request.read_only).next()
         {
-            let help = format!("see {}", command("volume status", &allocation.namespace, &id));
-            waits.push((format!(" waits for a claim: {}", state.describe_claim(stored, conflict)), Some(help)));
+            let help = format!("see {}", format_command("volume status", &allocation.namespace, &id));
+            reasons.push((format!(" waits for a claim: {}", state.describe_claim(stored, conflict)), Some(help)));
         }
-        let Some(plugin) = plugin_of(request, stored) else { continue };
+        let Some(plugin) = plugin_id(request, stored) else { continue };
         let reason = match node.csi_node_plugins.get(plugin) {
             None => format!("CSI plugin {plugin} does not run on node {}", node.name),
             Some(info) if !info.healthy => {
                 format!("CSI plugin {plugin} is unhealthy on node {}: {}", node.name, info.health_description)
             }
             Some(info) if info.requires_controller_plugin && state.csi_controllers(plugin).next().is_none() => {
-                no_controller(plugin)
+                no_controller_reason(plugin)
             }
             Some(_) => continue,
         };
-        waits.push((format!(" waits for a volume: {reason}"), Some(plugin_status(plugin))));
+        reasons.push((format!(" waits for a volume: {reason}"), Some(plugin_status_suggestion(plugin))));
     }
-    waits
+    reasons
 }

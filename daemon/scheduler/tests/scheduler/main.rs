@@ -5,6 +5,7 @@ mod canaries;
 mod dependencies;
 mod deployments;
 mod disconnect;
+mod fixture;
 mod jobs;
 mod nodes;
 mod pools;
@@ -12,5 +13,3 @@ mod properties;
 mod system;
 mod volumes;
 mod why;
-#[path = "../../fixture/world.rs"]
-mod world;

@@ -12,7 +12,7 @@ use nomadd_scheduler::fleet::{capacity, is_ready};
 use nomadd_scheduler::{Context, Outcome, Scheduler, process};
 use proptest::prelude::*;
 
-use crate::world::{World, constraint, job, update};
+use crate::fixture::{Fixture, constraint, job, update};
 
 #[derive(Debug, Clone)]
 struct NodeSpec {
@@ -47,12 +47,12 @@ enum Step {
     NodeUp(u8),
     Ineligible(u8),
     Fail(u8),
-    AllRun(u8),
-    Healthy(u8),
-    Pass(u16),
+    MarkAllRunning(u8),
+    MarkAllHealthy(u8),
+    AdvanceClock(u16),
     Drain(u8),
     Disconnect(u8),
-    Return(u8),
+    Reconnect(u8),
 }
 
 fn node_spec() -> impl Strategy<Value = NodeSpec> {
@@ -93,16 +93,16 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..8u8).prop_map(Step::NodeUp),
         1 => (0..8u8).prop_map(Step::Ineligible),
         2 => (0..3u8).prop_map(Step::Fail),
-        1 => (0..3u8).prop_map(Step::AllRun),
-        1 => (0..3u8).prop_map(Step::Healthy),
-        1 => (1..400u16).prop_map(Step::Pass),
+        1 => (0..3u8).prop_map(Step::MarkAllRunning),
+        1 => (0..3u8).prop_map(Step::MarkAllHealthy),
+        1 => (1..400u16).prop_map(Step::AdvanceClock),
         1 => (0..3u8).prop_map(Step::Drain),
         1 => (0..8u8).prop_map(Step::Disconnect),
-        1 => (0..8u8).prop_map(Step::Return),
+        1 => (0..8u8).prop_map(Step::Reconnect),
     ]
 }
 
-fn build(id: u8, spec: &JobSpec) -> Job {
+fn build_job(id: u8, spec: &JobSpec) -> Job {
     // The job type is derived from the name, because a job cannot change its type.
     let mut built = job(&format!("j{id}"), spec.count);
     built.kind = [JobType::Service, JobType::Batch, JobType::System][usize::from(id) % 3];
@@ -156,39 +156,39 @@ fn build(id: u8, spec: &JobSpec) -> Job {
     built
 }
 
-fn check_no_overcommit(world: &World) {
-    for node in world.state.nodes() {
-        let (usage, capacity) = (world.state.node_usage(node.id).unwrap(), capacity(node));
+fn check_no_overcommit(fixture: &Fixture) {
+    for node in fixture.state.nodes() {
+        let (usage, capacity) = (fixture.state.node_usage(node.id).unwrap(), capacity(node));
         assert!(usage.cpu_shares <= capacity.cpu && usage.memory_mb <= capacity.memory, "{usage:?} of {capacity:?}");
         assert!(node.node_max_allocs == 0 || i64::from(usage.allocations) <= node.node_max_allocs);
         for address in usage.addresses() {
-            for port in usage.ports_of(address) {
-                assert_eq!(usage.port_holders(address, port), 1, "port {port} is assigned twice");
+            for port in usage.ports_on_address(address) {
+                assert_eq!(usage.port_use_count(address, port), 1, "port {port} is assigned twice");
             }
         }
     }
 }
 
-fn check_allowed(world: &World, job: &Job, outcome: &Outcome) {
+fn check_constraints(fixture: &Fixture, job: &Job, outcome: &Outcome) {
     let Some(plan) = &outcome.plan else { return };
-    let ask = Ask::new(job, &job.task_groups[0], &world.state);
+    let ask = Ask::new(job, &job.task_groups[0], &fixture.state);
     for placement in plan.placements.iter().flat_map(|batch| &batch.placements) {
-        let node = world.state.node(placement.node_id).unwrap();
+        let node = fixture.state.node(placement.node_id).unwrap();
         assert!(is_ready(node) && feasible::is_in_scope(job, node), "{node:?}");
-        assert_eq!(feasible::verdict(&ask, node), Ok(()));
+        assert_eq!(feasible::check_all(&ask, node), Ok(()));
     }
-    let live = world.live(&job.id);
+    let live = fixture.live_allocations(&job.id);
     let current: Vec<_> = live.iter().filter(|alloc| alloc.job_version == job.version).collect();
     let hosts: BTreeSet<_> = current.iter().map(|alloc| alloc.node_id).collect();
     if job.constraints.iter().any(|rule| rule.operand == "distinct_hosts") && !plan.placements.is_empty() {
         assert_eq!(hosts.len(), current.len(), "two allocations on one host");
     }
     if job.kind == JobType::System {
-        let all: BTreeSet<_> = live.iter().map(|alloc| alloc.node_id).collect();
-        assert_eq!(all.len(), live.len(), "two allocations of a system job on one node");
+        let node_ids: BTreeSet<_> = live.iter().map(|alloc| alloc.node_id).collect();
+        assert_eq!(node_ids.len(), live.len(), "two allocations of a system job on one node");
     } else {
         // A disconnected allocation may return alongside its replacement, and report before its node does.
-        let is_unreachable = |id| world.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready);
+        let is_unreachable = |id| fixture.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready);
         let reachable =
             live.iter().filter(|alloc| alloc.client_status != ClientStatus::Unknown && !is_unreachable(alloc.node_id));
         let reachable = reachable.count();
@@ -196,24 +196,24 @@ fn check_allowed(world: &World, job: &Job, outcome: &Outcome) {
     }
 }
 
-fn evaluate_and_check(world: &mut World, id: &str, trigger: Trigger) {
-    let evaluation = world.evaluation(id, trigger);
-    let context = Context { now: world.now, seed: world.seed + 1 };
-    let fresh = process(&world.state, &evaluation, &context);
-    let again = Scheduler::default().process(&world.state, &evaluation, &context);
-    assert_eq!(fresh.plan, again.plan, "the same seed gave a different plan");
-    let outcome = world.dry_run(&evaluation);
+fn evaluate_and_check(fixture: &mut Fixture, id: &str, trigger: Trigger) {
+    let evaluation = fixture.evaluation(id, trigger);
+    let context = Context { now: fixture.now, seed: fixture.seed + 1 };
+    let fresh = process(&fixture.state, &evaluation, &context);
+    let repeated = Scheduler::default().process(&fixture.state, &evaluation, &context);
+    assert_eq!(fresh.plan, repeated.plan, "the same seed gave a different plan");
+    let outcome = fixture.dry_run(&evaluation);
     assert_eq!(fresh.plan, outcome.plan, "a cached fleet gave a different plan");
     assert_eq!(fresh.evaluation, outcome.evaluation);
-    world.apply_outcome(&outcome);
-    check_no_overcommit(world);
-    if let Some(job) = world.state.job("default", id).cloned() {
-        check_allowed(world, &job, &outcome);
+    fixture.apply_outcome(&outcome);
+    check_no_overcommit(fixture);
+    if let Some(job) = fixture.state.job("default", id).cloned() {
+        check_constraints(fixture, &job, &outcome);
         let queued: i64 = outcome.evaluation.queued_allocations.values().sum();
         assert_eq!(queued > 0, outcome.created.iter().any(|created| created.triggered_by == Trigger::QueuedAllocs));
     }
-    let second = world.evaluation(id, trigger);
-    let second = world.dry_run(&second);
+    let second = fixture.evaluation(id, trigger);
+    let second = fixture.dry_run(&second);
     assert!(
         second.plan.is_none(),
         "a second evaluation changes something: {:#?}\nafter {:#?}",
@@ -222,85 +222,85 @@ fn evaluate_and_check(world: &mut World, id: &str, trigger: Trigger) {
     );
 }
 
-fn apply_step(world: &mut World, nodes: &[nomadd_model::NodeId], step: Step) {
+fn apply_step(fixture: &mut Fixture, nodes: &[nomadd_model::NodeId], step: Step) {
     let name = |id: u8| format!("j{id}");
     match step {
         Step::Run(id, spec) => {
-            let before: BTreeSet<_> = world.live(&name(id)).iter().map(|alloc| alloc.id).collect();
-            let old = world.state.job("default", &name(id)).cloned();
-            let new = world.register(build(id, &spec));
-            evaluate_and_check(world, &name(id), Trigger::JobRegister);
+            let before: BTreeSet<_> = fixture.live_allocations(&name(id)).iter().map(|alloc| alloc.id).collect();
+            let old = fixture.state.job("default", &name(id)).cloned();
+            let new = fixture.register(build_job(id, &spec));
+            evaluate_and_check(fixture, &name(id), Trigger::JobRegister);
             let unchanged = old.is_some_and(|old| old.version == new.version && !old.stop);
             if unchanged {
-                let after: BTreeSet<_> = world.live(&name(id)).iter().map(|alloc| alloc.id).collect();
+                let after: BTreeSet<_> = fixture.live_allocations(&name(id)).iter().map(|alloc| alloc.id).collect();
                 assert!(before.is_subset(&after), "the same job moved its allocations");
             }
         }
         Step::Stop(id) => {
-            if world.state.job("default", &name(id)).is_some() {
-                world.stop(&name(id));
-                evaluate_and_check(world, &name(id), Trigger::JobDeregister);
-                assert!(world.live(&name(id)).is_empty());
+            if fixture.state.job("default", &name(id)).is_some() {
+                fixture.stop(&name(id));
+                evaluate_and_check(fixture, &name(id), Trigger::JobDeregister);
+                assert!(fixture.live_allocations(&name(id)).is_empty());
             }
         }
         Step::NodeDown(index) => {
-            change_node(world, nodes, index, |world, id| world.set_node_status(id, NodeStatus::Down))
+            change_node(fixture, nodes, index, |fixture, id| fixture.set_node_status(id, NodeStatus::Down))
         }
         Step::NodeUp(index) => {
-            change_node(world, nodes, index, |world, id| world.set_node_status(id, NodeStatus::Ready))
+            change_node(fixture, nodes, index, |fixture, id| fixture.set_node_status(id, NodeStatus::Ready))
         }
-        Step::Ineligible(index) => change_node(world, nodes, index, |world, id| world.mark_ineligible(id)),
+        Step::Ineligible(index) => change_node(fixture, nodes, index, |fixture, id| fixture.mark_ineligible(id)),
         Step::Fail(id) => {
-            if let Some(alloc) = world.live(&name(id)).first() {
-                world.set_client_status(alloc.id, ClientStatus::Failed);
-                evaluate_and_check(world, &name(id), Trigger::RetryFailedAlloc);
+            if let Some(alloc) = fixture.live_allocations(&name(id)).first() {
+                fixture.set_client_status(alloc.id, ClientStatus::Failed);
+                evaluate_and_check(fixture, &name(id), Trigger::RetryFailedAlloc);
             }
         }
         Step::Drain(id) => {
-            if let Some(alloc) = world.live(&name(id)).first() {
+            if let Some(alloc) = fixture.live_allocations(&name(id)).first() {
                 let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
-                world.transition(alloc.id, transition);
-                evaluate_and_check(world, &name(id), Trigger::NodeDrain);
+                fixture.transition(alloc.id, transition);
+                evaluate_and_check(fixture, &name(id), Trigger::NodeDrain);
             }
         }
         Step::Disconnect(index) => {
-            change_node(world, nodes, index, |world, id| world.set_node_status(id, NodeStatus::Disconnected));
+            change_node(fixture, nodes, index, |fixture, id| fixture.set_node_status(id, NodeStatus::Disconnected));
         }
-        Step::Return(index) => change_node(world, nodes, index, |world, id| {
-            world.set_node_status(id, NodeStatus::Ready);
-            let on_node: Vec<_> = world.state.allocations_by_node(id).cloned().collect();
+        Step::Reconnect(index) => change_node(fixture, nodes, index, |fixture, id| {
+            fixture.set_node_status(id, NodeStatus::Ready);
+            let on_node: Vec<_> = fixture.state.allocations_by_node(id).cloned().collect();
             for alloc in on_node.iter().filter(|alloc| alloc.client_status == ClientStatus::Unknown) {
-                world.set_client_status(alloc.id, ClientStatus::Running);
+                fixture.set_client_status(alloc.id, ClientStatus::Running);
             }
         }),
-        Step::AllRun(id) => world.mark_all_running(&name(id)),
-        Step::Healthy(id) => {
-            world.mark_all_healthy(&name(id));
-            if world.state.job("default", &name(id)).is_some() {
-                evaluate_and_check(world, &name(id), Trigger::DeploymentWatcher);
+        Step::MarkAllRunning(id) => fixture.mark_all_running(&name(id)),
+        Step::MarkAllHealthy(id) => {
+            fixture.mark_all_healthy(&name(id));
+            if fixture.state.job("default", &name(id)).is_some() {
+                evaluate_and_check(fixture, &name(id), Trigger::DeploymentWatcher);
             }
         }
-        Step::Pass(seconds) => {
-            world.advance_clock(i64::from(seconds));
-            evaluate_all(world);
+        Step::AdvanceClock(seconds) => {
+            fixture.advance_clock(i64::from(seconds));
+            evaluate_all(fixture);
         }
     }
 }
 
 fn change_node(
-    world: &mut World,
+    fixture: &mut Fixture,
     nodes: &[nomadd_model::NodeId],
     index: u8,
-    change: impl FnOnce(&mut World, nomadd_model::NodeId),
+    change: impl FnOnce(&mut Fixture, nomadd_model::NodeId),
 ) {
-    change(world, nodes[usize::from(index) % nodes.len()]);
-    evaluate_all(world);
+    change(fixture, nodes[usize::from(index) % nodes.len()]);
+    evaluate_all(fixture);
 }
 
-fn evaluate_all(world: &mut World) {
+fn evaluate_all(fixture: &mut Fixture) {
     for id in 0..3u8 {
-        if world.state.job("default", &format!("j{id}")).is_some() {
-            evaluate_and_check(world, &format!("j{id}"), Trigger::NodeUpdate);
+        if fixture.state.job("default", &format!("j{id}")).is_some() {
+            evaluate_and_check(fixture, &format!("j{id}"), Trigger::NodeUpdate);
         }
     }
 }
@@ -309,12 +309,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_the_promises_hold(
+    fn invariants_hold_for_any_sequence_of_steps(
         specs in prop::collection::vec(node_spec(), 1..8),
         steps in prop::collection::vec(step(), 1..14),
     ) {
-        let mut world = World::new();
-        let nodes = world.add_nodes(specs.len(), |index, node| {
+        let mut fixture = Fixture::new();
+        let nodes = fixture.add_nodes(specs.len(), |index, node| {
             let spec = &specs[index];
             node.node_resources.cpu.cpu_shares = spec.cpu;
             node.node_resources.memory.memory_mb = spec.memory;
@@ -325,19 +325,19 @@ proptest! {
             }
         });
         for step in steps {
-            apply_step(&mut world, &nodes, step);
+            apply_step(&mut fixture, &nodes, step);
         }
     }
 
     #[test]
-    fn more_of_the_same_moves_nothing(count in 1..30i64, more in 1..20i64, nodes in 1..6usize) {
-        let mut world = World::new();
-        world.add_nodes(nodes, |_, _| {});
-        world.run(job("web", count));
-        let before: BTreeSet<_> = world.live("web").iter().map(|alloc| alloc.id).collect();
-        world.run(job("web", count + more));
-        let after: BTreeSet<_> = world.live("web").iter().map(|alloc| alloc.id).collect();
+    fn scaling_up_keeps_existing_allocations(count in 1..30i64, extra in 1..20i64, nodes in 1..6usize) {
+        let mut fixture = Fixture::new();
+        fixture.add_nodes(nodes, |_, _| {});
+        fixture.register_and_evaluate(job("web", count));
+        let before: BTreeSet<_> = fixture.live_allocations("web").iter().map(|alloc| alloc.id).collect();
+        fixture.register_and_evaluate(job("web", count + extra));
+        let after: BTreeSet<_> = fixture.live_allocations("web").iter().map(|alloc| alloc.id).collect();
         prop_assert!(before.is_subset(&after));
-        prop_assert_eq!(after.len() as i64, (count + more).min(nodes as i64 * 8));
+        prop_assert_eq!(after.len() as i64, (count + extra).min(nodes as i64 * 8));
     }
 }

@@ -3,7 +3,7 @@
 use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Redacted};
 use nomadd_state::{AclDelete, AclUpsert};
 
-use super::{Problems, begin_write, delete, hash, login, require_authority, upsert};
+use super::{ValidationErrors, begin_write, delete, hash, login, require_authoritative_region, upsert};
 use crate::config::AclConfig;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
@@ -17,7 +17,7 @@ const REDACTED: &str = "redacted";
 
 /// Creates an auth method, or updates the one with its name. An update keeps the fields that it leaves empty.
 pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> EndpointResult<(u64, AclAuthMethod)> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_auth_method(&method.name);
     if let Some(old) = existing {
@@ -26,7 +26,7 @@ pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Endp
     if method.token_name_format.is_empty() {
         method.token_name_format = DEFAULT_TOKEN_NAME_FORMAT.to_owned();
     }
-    check(&method, &server.config().acl).finish("auth method")?;
+    validate(&method, &server.config().acl).finish("auth method")?;
     if let Some(other) =
         state.acl_auth_methods().find(|other| method.default && other.default && other.name != method.name)
     {
@@ -44,7 +44,7 @@ pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Endp
 
 /// Deletes an auth method with its binding rules. Tokens that it issued stay valid until they expire.
 pub async fn delete_auth_method(server: &Server, name: &str) -> EndpointResult<u64> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     let (_guard, state) = begin_write(server).await?;
     state.acl_auth_method(name).ok_or_else(|| EndpointError::not_found("ACL auth method not found"))?;
     delete(server, AclDelete { auth_methods: vec![name.into()], ..AclDelete::default() }).await
@@ -60,16 +60,16 @@ pub fn redacted(method: &AclAuthMethod) -> AclAuthMethod {
 }
 
 fn merge(method: &mut AclAuthMethod, old: &AclAuthMethod) {
-    fn keep<T: Clone + Default + PartialEq>(field: &mut T, old: &T) {
+    fn keep_if_unset<T: Clone + Default + PartialEq>(field: &mut T, old: &T) {
         if *field == T::default() {
             field.clone_from(old);
         }
     }
-    keep(&mut method.kind, &old.kind);
-    keep(&mut method.token_locality, &old.token_locality);
-    keep(&mut method.token_name_format, &old.token_name_format);
-    keep(&mut method.max_token_ttl, &old.max_token_ttl);
-    keep(&mut method.config, &old.config);
+    keep_if_unset(&mut method.kind, &old.kind);
+    keep_if_unset(&mut method.token_locality, &old.token_locality);
+    keep_if_unset(&mut method.token_name_format, &old.token_name_format);
+    keep_if_unset(&mut method.max_token_ttl, &old.max_token_ttl);
+    keep_if_unset(&mut method.config, &old.config);
     if let Some((config, old)) = method.config.as_mut().zip(old.config.as_ref())
         && *config.oidc_client_secret == REDACTED
     {
@@ -77,8 +77,8 @@ fn merge(method: &mut AclAuthMethod, old: &AclAuthMethod) {
     }
 }
 
-fn check(method: &AclAuthMethod, limits: &AclConfig) -> Problems {
-    let mut problems = Problems::default();
+fn validate(method: &AclAuthMethod, limits: &AclConfig) -> ValidationErrors {
+    let mut problems = ValidationErrors::default();
     problems.check_name(&method.name);
     if !matches!(method.token_locality.as_str(), "local" | "global") {
         problems.push(format!("invalid token locality '{}': use local or global", method.token_locality));
@@ -94,8 +94,8 @@ fn check(method: &AclAuthMethod, limits: &AclConfig) -> Problems {
         problems.push("invalid config: missing auth method Config");
         return problems;
     };
-    let mut config_problems = Problems::default();
-    check_config(&method.kind, config, &mut config_problems);
+    let mut config_problems = ValidationErrors::default();
+    validate_config(&method.kind, config, &mut config_problems);
     for problem in config_problems.0 {
         problems.push(format!("invalid config: {problem}"));
     }
@@ -108,7 +108,7 @@ fn check(method: &AclAuthMethod, limits: &AclConfig) -> Problems {
     problems
 }
 
-fn check_config(kind: &str, config: &AclAuthMethodConfig, problems: &mut Problems) {
+fn validate_config(kind: &str, config: &AclAuthMethodConfig, problems: &mut ValidationErrors) {
     if kind == OIDC {
         problems.push_if(config.oidc_discovery_url.is_empty(), "missing OIDCDiscoveryURL");
         problems.push_if(config.oidc_client_id.is_empty(), "missing OIDCClientID");

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use nomadd_auth::claims::{Mapped, interpolate};
+use nomadd_auth::claims::{MappedClaims, interpolate};
 use nomadd_filter::Filter;
 use nomadd_model::{AclAuthMethod, AclBindingRule, ObjectId, Text};
 use nomadd_state::{AclDelete, AclUpsert, State};
 
-use super::{Problems, begin_write, delete, hash, is_name, random_id, require_authority, upsert};
+use super::{ValidationErrors, begin_write, delete, hash, is_name, random_id, require_authoritative_region, upsert};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
@@ -25,7 +25,7 @@ pub(super) struct Bindings {
 
 /// Creates a binding rule, or updates the one with its ID. An update keeps the method, type and name that it leaves empty.
 pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> EndpointResult<(u64, AclBindingRule)> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_binding_rule(rule.id);
     match existing {
@@ -35,13 +35,13 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Endp
         }
         None => rule.id = random_id()?,
     }
-    let mut problems = Problems::default();
+    let mut problems = ValidationErrors::default();
     problems.push_if(rule.auth_method.is_empty(), "auth method is missing");
     problems.finish("binding rule")?;
     let method = state.acl_auth_method(&rule.auth_method);
     let method =
         method.ok_or_else(|| EndpointError::bad_request(format!("ACL auth method {} not found", rule.auth_method)))?;
-    check(&rule, method).finish("binding rule")?;
+    validate(&rule, method).finish("binding rule")?;
     rule.modify_time = server.now();
     rule.create_time = existing.map_or(rule.modify_time, |old| old.create_time);
     rule.hash = hash(&(&rule.description, &rule.auth_method, &rule.selector, &rule.bind_type, &rule.bind_name));
@@ -52,7 +52,7 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Endp
 
 /// Deletes a binding rule.
 pub async fn delete_binding_rule(server: &Server, id: ObjectId) -> EndpointResult<u64> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     let (_guard, state) = begin_write(server).await?;
     state.acl_binding_rule(id).ok_or_else(|| EndpointError::not_found("ACL binding rule not found"))?;
     delete(server, AclDelete { binding_rules: vec![id], ..AclDelete::default() }).await
@@ -60,7 +60,7 @@ pub async fn delete_binding_rule(server: &Server, id: ObjectId) -> EndpointResul
 
 /// Applies every rule of a method whose selector matches. A selector that cannot be evaluated does not match, and a name that no
 /// role or policy has is skipped.
-pub(super) fn bind(state: &State, method: &str, claims: &Mapped) -> Bindings {
+pub(super) fn bind(state: &State, method: &str, claims: &MappedClaims) -> Bindings {
     let data = serde_json::json!(claims);
     let matches = |selector: &str| {
         selector.trim().is_empty() || Filter::parse(selector).and_then(|filter| filter.matches(&data)).unwrap_or(false)
@@ -91,8 +91,8 @@ fn merge(rule: &mut AclBindingRule, old: &AclBindingRule) -> EndpointResult<()> 
     Ok(())
 }
 
-fn check(rule: &AclBindingRule, method: &AclAuthMethod) -> Problems {
-    let mut problems = Problems::default();
+fn validate(rule: &AclBindingRule, method: &AclAuthMethod) -> ValidationErrors {
+    let mut problems = ValidationErrors::default();
     problems.check_description(&rule.description);
     match rule.bind_type.as_str() {
         "" => problems.push("bind type is missing"),

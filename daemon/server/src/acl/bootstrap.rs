@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use nomadd_model::{AclToken, BootstrapRequest};
 use nomadd_state::{AclBootstrap, Command};
 
-use super::{begin_write, is_uuid, require_authority, tokens};
+use super::{begin_write, is_uuid, require_authoritative_region, tokens};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
@@ -16,7 +16,7 @@ const MAX_RESET_FILE_BYTES: u64 = 256;
 /// Creates the first management token. It succeeds again if the leader's reset file contains the index of the last
 /// bootstrap.
 pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointResult<(u64, AclToken)> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     let (_guard, state) = begin_write(server).await?;
     let reset_index = state.acl_bootstrap_index();
     if reset_index != 0 {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nomadd_auth::Claims;
-use nomadd_auth::claims::{Mapped, interpolate};
-use nomadd_auth::oidc::{self, Binding, Session};
+use nomadd_auth::claims::{MappedClaims, interpolate};
+use nomadd_auth::oidc::{self, Session, SessionBinding};
 use nomadd_model::{
     AclAuthMethod, AclAuthMethodConfig, AclLoginRequest, AclRoleLink, AclToken, OidcAuthUrlRequest,
     OidcAuthUrlResponse, OidcCompleteAuthRequest,
@@ -12,7 +12,7 @@ use nomadd_model::{
 
 use super::auth_methods::{JWT, OIDC};
 use super::binding_rules::{Bindings, bind};
-use super::{require_authority, require_enabled, tokens, with_role_names};
+use super::{require_authoritative_region, require_enabled, tokens, with_role_names};
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
 use crate::server::Server;
@@ -23,14 +23,14 @@ const SESSION_KEY_PURPOSE: &[u8] = b"nomadd oidc sessions 1";
 pub async fn login(server: &Server, request: AclLoginRequest) -> EndpointResult<(u64, AclToken)> {
     let AclLoginRequest { auth_method_name, login_token } = request;
     require_fields(server, "login", &[("auth method name", &auth_method_name), ("login token", &login_token)])?;
-    let (method, config) = find(server, &auth_method_name, JWT)?;
+    let (method, config) = find_auth_method(server, &auth_method_name, JWT)?;
     let claims = nomadd_auth::jwt::verify(&config, &login_token, server.now()).await.map_err(|error| match error {
         nomadd_auth::Error::Rejected(reason) => {
             EndpointError::new(401, format!("unable to validate provided token: {reason}"))
         }
         other => other.into(),
     })?;
-    issue(server, &method, &config, claims).await
+    issue_token(server, &method, &config, claims).await
 }
 
 /// Starts an OIDC sign-in.
@@ -38,9 +38,9 @@ pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> Endp
     let OidcAuthUrlRequest { auth_method_name: method, client_nonce, redirect_uri } = &request;
     let fields = [("auth method name", &**method), ("client nonce", client_nonce), ("redirect URI", redirect_uri)];
     require_fields(server, "OIDC auth-url", &fields)?;
-    let (_, config) = find(server, method, OIDC)?;
+    let (_, config) = find_auth_method(server, method, OIDC)?;
     let key = &session_key(server)?;
-    let session = Session::begin(Binding { key, method, client_nonce, redirect_uri }, server.now())?;
+    let session = Session::start(SessionBinding { key, method, client_nonce, redirect_uri }, server.now())?;
     Ok(OidcAuthUrlResponse { auth_url: oidc::auth_url(&config, session).await? })
 }
 
@@ -55,11 +55,12 @@ pub async fn oidc_complete_auth(server: &Server, request: OidcCompleteAuthReques
         ("redirect URI", redirect_uri),
     ];
     require_fields(server, "OIDC complete-auth", &fields)?;
-    let (method, config) = find(server, name, OIDC)?;
+    let (method, config) = find_auth_method(server, name, OIDC)?;
     let key = &session_key(server)?;
-    let session = Session::resume(Binding { key, method: name, client_nonce, redirect_uri }, state, server.now())?;
+    let session =
+        Session::resume(SessionBinding { key, method: name, client_nonce, redirect_uri }, state, server.now())?;
     let claims = Box::pin(oidc::complete(&config, session, code, iss)).await?;
-    issue(server, &method, &config, claims).await
+    issue_token(server, &method, &config, claims).await
 }
 
 /// The name of a login's token; `None` if its format refers to something unknown.
@@ -74,30 +75,34 @@ pub(super) fn token_name(method: &AclAuthMethod, claim: impl Fn(&str) -> Option<
 fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> EndpointResult<()> {
     require_enabled(server)?;
     let missing = fields.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| format!("missing {name}"));
-    super::Problems(missing.collect()).finish_with(&format!("invalid {request} request"))
+    super::ValidationErrors(missing.collect()).finish_with(&format!("invalid {request} request"))
 }
 
 /// Finds an auth method. One that issues global tokens is served by the authoritative region from the first request on,
 /// because a code works only once.
-fn find(server: &Server, name: &str, kind: &str) -> EndpointResult<(Arc<AclAuthMethod>, AclAuthMethodConfig)> {
+fn find_auth_method(
+    server: &Server,
+    name: &str,
+    kind: &str,
+) -> EndpointResult<(Arc<AclAuthMethod>, AclAuthMethodConfig)> {
     let method = server.state().acl_auth_method(name).cloned();
     let method = method.ok_or_else(|| EndpointError::bad_request(format!("auth-method {name:?} not found")))?;
     if method.kind != kind {
         return Err(EndpointError::bad_request(format!("auth-method {name:?} is of type {}, not {kind}", method.kind)));
     }
     if method.token_locality == "global" {
-        require_authority(server)?;
+        require_authoritative_region(server)?;
     }
     let config = method.config.clone().unwrap_or_default();
     Ok((method, config))
 }
 
 fn session_key(server: &Server) -> EndpointResult<[u8; 32]> {
-    keyring::derive(server, SESSION_KEY_PURPOSE)
+    keyring::derive_secret(server, SESSION_KEY_PURPOSE)
         .ok_or_else(|| EndpointError::new(503, "this server does not have the active root key yet: try again"))
 }
 
-async fn issue(
+async fn issue_token(
     server: &Server,
     method: &AclAuthMethod,
     config: &AclAuthMethodConfig,
@@ -106,7 +111,7 @@ async fn issue(
     if config.verbose_logging {
         tracing::info!(method = %method.name, claims = %serde_json::json!(claims), "the verified claims of a login");
     }
-    let claims = Mapped::new(config, claims)?;
+    let claims = MappedClaims::new(config, claims)?;
     let state = server.state();
     let Bindings { management, policies, roles } = bind(&state, &method.name, &claims);
     if !management && policies.is_empty() && roles.is_empty() {

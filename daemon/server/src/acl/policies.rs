@@ -4,16 +4,16 @@ use nomadd_acl::Policy;
 use nomadd_model::AclPolicy;
 use nomadd_state::{AclDelete, AclUpsert};
 
-use super::{Problems, delete, hash, require_authority, upsert};
+use super::{ValidationErrors, delete, hash, require_authoritative_region, upsert};
 use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// Creates or replaces a policy.
 pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> EndpointResult<u64> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     // The CLI of Nomad sends an empty block for a policy that is attached to nothing.
     policy.job_acl = policy.job_acl.filter(|attached| *attached != Default::default());
-    let mut problems = Problems::default();
+    let mut problems = ValidationErrors::default();
     problems.check_name(&policy.name);
     problems.check_description(&policy.description);
     if let Err(error) = Policy::parse(&policy.rules) {
@@ -32,6 +32,6 @@ pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> EndpointResul
 
 /// Deletes a policy; it is not an error if it does not exist. Tokens and roles that name it lose what it granted.
 pub async fn delete_policy(server: &Server, name: &str) -> EndpointResult<u64> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     delete(server, AclDelete { policies: vec![name.into()], ..AclDelete::default() }).await
 }

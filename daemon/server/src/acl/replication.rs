@@ -11,7 +11,7 @@ use nomadd_runtime::{Backoff, TaskKind};
 use nomadd_state::{AclDelete, AclUpsert, Command, State, Table, WatchKey};
 use tokio::sync::mpsc;
 
-use super::{begin_write, require_enabled, upstream};
+use super::{begin_write, require_enabled, upstream_region};
 use crate::remote::to_rpc_error;
 use crate::server::Server;
 
@@ -23,9 +23,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The minimum time between two pushes, so that a burst of writes is sent once.
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a pushing server checks that it is still in contact with its leader.
-const CONTACT_INTERVAL: Duration = Duration::from_secs(5);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of objects in one log entry. Policies can be large, so each is written alone.
-const CHUNK: usize = 256;
+const MAX_OBJECTS_PER_ENTRY: usize = 256;
 
 /// Serves [`Method::AclReplicate`].
 pub(crate) async fn serve(
@@ -48,7 +48,7 @@ async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sende
     let watcher = server.watch(TABLES.map(WatchKey::Table));
     let mut sent = None;
     // A partitioned server ends the stream, so that the subscriber moves to one that sees revocations.
-    while server.resolve_token(&request.token).management && server.raft().knows_leader() {
+    while server.resolve_token(&request.token).management && server.raft().has_leader() {
         let replica = replica(&server.state());
         if sent.as_ref() != Some(&replica) {
             let message = encode(&replica).inspect_err(|error| tracing::error!(%error, "ACLs cannot be replicated"));
@@ -61,32 +61,33 @@ async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sende
         tokio::time::sleep(PUSH_INTERVAL).await;
         tokio::select! {
             () = watcher.changed() => {}
-            () = tokio::time::sleep(CONTACT_INTERVAL) => {}
+            () = tokio::time::sleep(LEADER_CHECK_INTERVAL) => {}
             () = updates.closed() => return,
         }
     }
 }
 
 /// The loop of a leader outside the authoritative region.
-pub(crate) async fn follow(server: Server) {
+pub(crate) async fn replication_loop(server: Server) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 1.0);
     loop {
-        if let Err(error) = copy(&server, &mut backoff).await {
-            let region = upstream(&server).unwrap_or_default();
+        if let Err(error) = replicate_once(&server, &mut backoff).await {
+            let region = upstream_region(&server).unwrap_or_default();
             tracing::warn!(%error, region, "failed to replicate ACLs from the authoritative region; retrying");
         }
         backoff.sleep().await;
     }
 }
 
-async fn copy(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
-    let sources = server.cluster().zip(upstream(server)).map(|(cluster, region)| cluster.alive_in(region));
+async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
+    let sources =
+        server.cluster().zip(upstream_region(server)).map(|(cluster, region)| cluster.alive_servers_in(region));
     let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
     let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
     let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
     let mut replaced = server.watch_state_replaced();
     let connection =
-        server.config().dial.as_ref().ok_or(RpcError::Unreachable)?.dial_region(&source.rpc, &source.region);
+        server.config().dialer.as_ref().ok_or(RpcError::Unreachable)?.dial_region(&source.rpc_address, &source.region);
     let mut updates = connection.subscribe(Method::AclReplicate, encode(&request)?).await?;
     loop {
         let replica = tokio::select! {
@@ -96,12 +97,12 @@ async fn copy(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
         };
         let Some(replica) = replica.transpose()? else { break };
         let (_guard, state) = begin_write(server).await.map_err(to_rpc_error)?;
-        for command in difference(&state, &replica) {
+        for command in diff_commands(&state, &replica) {
             server.commit(command).await.map_err(to_rpc_error)?;
         }
         backoff.reset();
     }
-    updates.ended().map_or(Ok(()), |error| Err(RpcError::Refused(error.to_string())))
+    updates.end_error().map_or(Ok(()), |error| Err(RpcError::Refused(error.to_string())))
 }
 
 fn replica(state: &State) -> AclReplica {
@@ -116,7 +117,7 @@ fn replica(state: &State) -> AclReplica {
 
 /// The commands that make a state equal to a replica. Revocations come first, and a policy precedes the objects that
 /// link to it.
-fn difference(state: &State, remote: &AclReplica) -> Vec<Command> {
+fn diff_commands(state: &State, remote: &AclReplica) -> Vec<Command> {
     let local = replica(state);
     let mut deleted = AclDelete::default();
     let mut upserts = Vec::new();
@@ -133,10 +134,10 @@ fn difference(state: &State, remote: &AclReplica) -> Vec<Command> {
         };
     }
     compare!(policies, AclPolicy, name, 1);
-    compare!(roles, AclRole, id, CHUNK);
-    compare!(tokens, AclToken, accessor_id, CHUNK);
+    compare!(roles, AclRole, id, MAX_OBJECTS_PER_ENTRY);
+    compare!(tokens, AclToken, accessor_id, MAX_OBJECTS_PER_ENTRY);
     compare!(auth_methods, AclAuthMethod, name, 1);
-    compare!(binding_rules, AclBindingRule, id, CHUNK);
+    compare!(binding_rules, AclBindingRule, id, MAX_OBJECTS_PER_ENTRY);
     let deleted = Some(deleted).filter(|deleted| *deleted != AclDelete::default());
     deleted.map(Command::AclDelete).into_iter().chain(upserts.into_iter().map(Command::AclUpsert)).collect()
 }
@@ -159,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn a_region_takes_over_global_objects_and_keeps_its_local_tokens() {
+    fn region_replicates_global_objects_and_keeps_its_local_tokens() {
         let remote = replica(&state_with(50, "new", vec![token("added", true), token("theirs", false)]));
         let mut state = state_with(2, "old", vec![token("revoked", true), token("ours", false)]);
-        for (index, command) in (3..).zip(difference(&state, &remote)) {
+        for (index, command) in (3..).zip(diff_commands(&state, &remote)) {
             state.apply(index, Time(1), command);
         }
         assert_eq!(state.acl_tokens().map(|token| &*token.accessor_id).collect::<Vec<_>>(), ["added", "ours"]);
         assert_eq!(state.acl_policy("p").unwrap().rules, "new");
-        assert_eq!(difference(&state, &remote), [], "the other region's indexes are ignored");
+        assert_eq!(diff_commands(&state, &remote), [], "the other region's indexes are ignored");
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn grant_for_workload(state: &State, allocation: AllocationId, task: 
 
 /// A child job uses its parent's ID, because its own is not known when policies are written.
 pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Option<Workload> {
-    let job = state.job_of(allocation)?;
+    let job = state.job_for_allocation(allocation)?;
     Some(Workload {
         namespace: allocation.namespace.clone(),
         job_id: if job.parent_id.is_empty() { &job.id } else { &job.parent_id }.clone(),
@@ -84,7 +84,9 @@ pub(crate) fn rules_of_node(server: &Server, state: &State, node: NodeId) -> Vec
     let mut seen = BTreeSet::new();
     let mut rules = Vec::new();
     for allocation in state.allocations_by_node(node).filter(|found| !found.client_status.is_terminal()) {
-        let Some(group) = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group)) else { continue };
+        let Some(group) = state.job_for_allocation(allocation).and_then(|job| job.group(&allocation.task_group)) else {
+            continue;
+        };
         let names = group.tasks.iter().map(|task| &*task.name).chain([""]);
         for workload in names.filter_map(|task| workload(state, allocation, task)) {
             if seen.insert([&workload.namespace, &workload.job_id, &workload.group, &workload.task].map(Clone::clone)) {
@@ -111,7 +113,7 @@ pub(crate) fn watch_keys(state: &State, secret: &str) -> Vec<WatchKey> {
 
 fn with_attached_policies(state: &State, workload: Workload) -> Grant {
     let attached =
-        state.acl_policies().filter(|policy| policy.job_acl.as_ref().is_some_and(|to| to.matches(&workload)));
+        state.acl_policies().filter(|policy| policy.job_acl.as_ref().is_some_and(|job_acl| job_acl.matches(&workload)));
     Grant { policies: attached.cloned().collect(), workload: Some(workload), ..Grant::default() }
 }
 

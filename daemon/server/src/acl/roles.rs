@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use nomadd_model::{AclRole, ObjectId};
 use nomadd_state::{AclDelete, AclUpsert};
 
-use super::{MAX_LINKS, Problems, begin_write, delete, hash, random_id, require_authority, upsert};
+use super::{MAX_LINKS, ValidationErrors, begin_write, delete, hash, random_id, require_authoritative_region, upsert};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// Creates a role, or replaces the one with its ID.
 pub async fn put_role(server: &Server, mut role: AclRole) -> EndpointResult<(u64, AclRole)> {
-    require_authority(server)?;
-    let mut problems = Problems::default();
+    require_authoritative_region(server)?;
+    let mut problems = ValidationErrors::default();
     problems.check_name(&role.name);
     problems.check_description(&role.description);
     problems.push_if(role.policies.is_empty(), "at least one policy should be specified");
@@ -42,7 +42,7 @@ pub async fn put_role(server: &Server, mut role: AclRole) -> EndpointResult<(u64
 
 /// Deletes a role. Tokens that link it lose what it granted.
 pub async fn delete_role(server: &Server, id: ObjectId) -> EndpointResult<u64> {
-    require_authority(server)?;
+    require_authoritative_region(server)?;
     let (_guard, state) = begin_write(server).await?;
     state.acl_role(id).ok_or_else(|| EndpointError::not_found("ACL role not found"))?;
     delete(server, AclDelete { roles: vec![id], ..AclDelete::default() }).await

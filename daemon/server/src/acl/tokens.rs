@@ -6,7 +6,8 @@ use nomadd_model::{AclRoleLink, AclToken, Duration, Redacted, Time};
 use nomadd_state::{AclDelete, AclUpsert, State};
 
 use super::{
-    MAX_LINKS, MAX_NAME_BYTES, Problems, begin_write, delete, hash, is_uuid, random_id, require_authority, upsert,
+    MAX_LINKS, MAX_NAME_BYTES, ValidationErrors, begin_write, delete, hash, is_uuid, random_id,
+    require_authoritative_region, upsert,
 };
 use crate::config::AclConfig;
 use crate::error::{EndpointError, EndpointResult};
@@ -19,11 +20,11 @@ pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_token(&token.accessor_id).map(AsRef::as_ref);
     if token.global || existing.is_some_and(|old| old.global) {
-        require_authority(server)?;
+        require_authoritative_region(server)?;
     }
     let mut problems = check_fields(&token);
     match existing {
-        Some(old) => keep_fixed_fields(&mut token, old, &mut problems),
+        Some(old) => keep_immutable_fields(&mut token, old, &mut problems),
         None => {
             assign_ids(&mut token, &state, &mut problems)?;
             set_expiry(&mut token, &server.config().acl, server.now(), &mut problems);
@@ -40,7 +41,7 @@ pub async fn delete_token(server: &Server, accessor: &str) -> EndpointResult<u64
     let token = state.acl_token(accessor);
     // An unknown token may be a global one that has not been replicated yet.
     if token.is_none_or(|token| token.global) {
-        require_authority(server)?;
+        require_authoritative_region(server)?;
     }
     token.ok_or_else(|| EndpointError::bad_request(format!("Cannot delete nonexistent tokens: {accessor}")))?;
     delete(server, AclDelete { tokens: vec![accessor.into()], ..AclDelete::default() }).await
@@ -75,8 +76,8 @@ pub(super) async fn store(
     Ok((index, AclToken { create_index: create_index.unwrap_or(index), modify_index: index, ..token }))
 }
 
-fn check_fields(token: &AclToken) -> Problems {
-    let mut problems = Problems::default();
+fn check_fields(token: &AclToken) -> ValidationErrors {
+    let mut problems = ValidationErrors::default();
     problems.push_if(token.name.len() > MAX_TOKEN_NAME_BYTES, "token name too long");
     let has_links = !token.policies.is_empty() || !token.roles.is_empty();
     match token.kind.as_str() {
@@ -93,7 +94,7 @@ fn check_fields(token: &AclToken) -> Problems {
 }
 
 /// An update may repeat the fields that cannot change, or leave them out.
-fn keep_fixed_fields(token: &mut AclToken, old: &AclToken, problems: &mut Problems) {
+fn keep_immutable_fields(token: &mut AclToken, old: &AclToken, problems: &mut ValidationErrors) {
     problems.push_if(token.global != old.global, "cannot toggle global mode");
     let ttl_differs = token.expiration_ttl.0.0 != 0 && token.expiration_ttl != old.expiration_ttl;
     problems.push_if(ttl_differs, "cannot update expiration TTL");
@@ -106,7 +107,7 @@ fn keep_fixed_fields(token: &mut AclToken, old: &AclToken, problems: &mut Proble
     token.expiration_time = old.expiration_time;
 }
 
-fn assign_ids(token: &mut AclToken, state: &State, problems: &mut Problems) -> EndpointResult<()> {
+fn assign_ids(token: &mut AclToken, state: &State, problems: &mut ValidationErrors) -> EndpointResult<()> {
     match (token.accessor_id.is_empty(), token.secret_id.is_empty()) {
         (true, true) => {
             let fresh = new_token(Time::default())?;
@@ -132,14 +133,14 @@ fn assign_ids(token: &mut AclToken, state: &State, problems: &mut Problems) -> E
     Ok(())
 }
 
-fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, problems: &mut Problems) {
+fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, problems: &mut ValidationErrors) {
     token.create_time = now;
     let ttl = token.expiration_ttl.0;
     if ttl < Duration::default() {
         return problems.push(format!("token expiration TTL '{ttl}' should not be negative"));
     }
-    let given = token.expiration_time.filter(|time| *time != Time::default());
-    token.expiration_time = given.or_else(|| (ttl.0 > 0).then(|| now.plus(ttl)));
+    let requested = token.expiration_time.filter(|time| *time != Time::default());
+    token.expiration_time = requested.or_else(|| (ttl.0 > 0).then(|| now.plus(ttl)));
     let Some(lifetime) = token.expiration_time.map(|time| time.since(now)) else { return };
     let (min, max) = (config.min_token_ttl, config.max_token_ttl);
     if lifetime < Duration::default() {
@@ -155,12 +156,12 @@ fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, problems: &mu
 fn link_roles(state: &State, links: &[AclRoleLink]) -> EndpointResult<Vec<AclRoleLink>> {
     let (mut linked, mut seen) = (Vec::new(), BTreeSet::new());
     for link in links {
-        let (role, wanted) = if link.id.is_some() {
+        let (role, reference) = if link.id.is_some() {
             (state.acl_role(link.id), link.id.to_string())
         } else {
             (state.acl_roles().find(|role| role.name == link.name), link.name.to_string())
         };
-        let role = role.ok_or_else(|| EndpointError::bad_request(format!("cannot find role {wanted}")))?;
+        let role = role.ok_or_else(|| EndpointError::bad_request(format!("cannot find role {reference}")))?;
         if seen.insert(role.id) {
             linked.push(AclRoleLink { id: role.id, name: role.name.clone() });
         }

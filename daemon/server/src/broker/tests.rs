@@ -15,19 +15,19 @@ fn evaluation(number: u8, job: &str, priority: i64) -> Evaluation {
     }
 }
 
-fn add(broker: &mut Broker, evaluation: Evaluation, now: i64) -> Vec<Action> {
+fn enqueue(broker: &mut Broker, evaluation: Evaluation, now: i64) -> Vec<Action> {
     broker.enqueue(Arc::new(evaluation), clocks(now))
 }
 
-fn at(seconds: i64) -> Time {
+fn time_at(seconds: i64) -> Time {
     Time(seconds * 1_000_000_000)
 }
 
 fn clocks(seconds: i64) -> Now {
-    Now { wall: at(seconds), monotonic: at(seconds) }
+    Now { wall: time_at(seconds), monotonic: time_at(seconds) }
 }
 
-fn take(broker: &mut Broker, now: i64) -> Option<(u8, Token)> {
+fn dequeue(broker: &mut Broker, now: i64) -> Option<(u8, Token)> {
     broker.dequeue(clocks(now)).map(|delivery| (delivery.evaluation.id.0[0], delivery.token))
 }
 
@@ -36,12 +36,12 @@ fn id(number: u8) -> EvaluationId {
 }
 
 #[test]
-fn higher_priority_comes_first_and_then_the_older() {
+fn dequeues_by_priority_then_by_age() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 1);
-    add(&mut broker, evaluation(2, "b", 70), 1);
-    add(&mut broker, evaluation(3, "c", 50), 1);
-    let order: Vec<_> = std::iter::from_fn(|| take(&mut broker, 1)).map(|(number, _)| number).collect();
+    enqueue(&mut broker, evaluation(1, "a", 50), 1);
+    enqueue(&mut broker, evaluation(2, "b", 70), 1);
+    enqueue(&mut broker, evaluation(3, "c", 50), 1);
+    let order: Vec<_> = std::iter::from_fn(|| dequeue(&mut broker, 1)).map(|(number, _)| number).collect();
     assert_eq!(order, [2, 1, 3]);
 }
 
@@ -52,17 +52,17 @@ fn new_and_unblocked_evaluations_alternate() {
         let status = EvaluationStatus::Blocked;
         Evaluation { status, ..evaluation(number, job, priority) }
     };
-    add(&mut broker, unblocked(1, "a", 50), 1);
-    add(&mut broker, unblocked(2, "b", 70), 1);
-    add(&mut broker, evaluation(3, "c", 50), 1);
+    enqueue(&mut broker, unblocked(1, "a", 50), 1);
+    enqueue(&mut broker, unblocked(2, "b", 70), 1);
+    enqueue(&mut broker, evaluation(3, "c", 50), 1);
     // A user stops a blocked job.
-    add(&mut broker, evaluation(4, "a", 50), 1);
+    enqueue(&mut broker, evaluation(4, "a", 50), 1);
     assert_eq!(broker.stats(), Stats { ready: 3, pending: 1, ..Stats::default() });
-    assert_eq!((take(&mut broker, 1).unwrap().0, take(&mut broker, 1).unwrap().0), (3, 2));
-    let (stop, token) = take(&mut broker, 1).unwrap();
+    assert_eq!((dequeue(&mut broker, 1).unwrap().0, dequeue(&mut broker, 1).unwrap().0), (3, 2));
+    let (stop, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(stop, 4);
     assert_eq!(broker.acknowledge(id(4), token, clocks(1)).unwrap(), [Action::Wake]);
-    assert_eq!(take(&mut broker, 1).unwrap().0, 1);
+    assert_eq!(dequeue(&mut broker, 1).unwrap().0, 1);
     assert_eq!(broker.stats(), Stats { in_flight: 3, ..Stats::default() });
 }
 
@@ -70,14 +70,14 @@ fn new_and_unblocked_evaluations_alternate() {
 fn a_job_has_one_evaluation_in_flight_and_only_the_newest_pending_one_follows() {
     let mut broker = Broker::new(Limits::default());
     for number in 1..=4 {
-        add(&mut broker, evaluation(number, "a", 50), 1);
+        enqueue(&mut broker, evaluation(number, "a", 50), 1);
     }
-    let (first, token) = take(&mut broker, 1).unwrap();
+    let (first, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(first, 1);
-    assert_eq!(take(&mut broker, 1), None);
+    assert_eq!(dequeue(&mut broker, 1), None);
     let actions = broker.acknowledge(id(1), token, clocks(2)).unwrap();
     assert_eq!(actions, [Action::Cancel(vec![id(2), id(3)]), Action::Wake]);
-    assert_eq!(take(&mut broker, 2).unwrap().0, 4);
+    assert_eq!(dequeue(&mut broker, 2).unwrap().0, 4);
     assert_eq!(broker.stats(), Stats { in_flight: 1, ..Stats::default() });
 }
 
@@ -85,9 +85,9 @@ fn a_job_has_one_evaluation_in_flight_and_only_the_newest_pending_one_follows() 
 fn an_older_evaluation_of_higher_priority_waits_for_the_index_of_those_it_supersedes() {
     let mut broker = Broker::new(Limits::default());
     for (number, priority) in [(1, 50), (2, 80), (3, 50)] {
-        add(&mut broker, evaluation(number, "a", priority), 1);
+        enqueue(&mut broker, evaluation(number, "a", priority), 1);
     }
-    let (_, token) = take(&mut broker, 1).unwrap();
+    let (_, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(broker.acknowledge(id(1), token, clocks(1)).unwrap(), [Action::Cancel(vec![id(3)]), Action::Wake]);
     let next = broker.dequeue(clocks(1)).unwrap().evaluation;
     assert_eq!((next.id, next.snapshot_index), (id(2), 3), "workers wait for that index");
@@ -96,136 +96,136 @@ fn an_older_evaluation_of_higher_priority_waits_for_the_index_of_those_it_supers
 #[test]
 fn tokens_are_not_reused_after_a_reset() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 1);
-    let (_, before) = take(&mut broker, 1).unwrap();
+    enqueue(&mut broker, evaluation(1, "a", 50), 1);
+    let (_, old_token) = dequeue(&mut broker, 1).unwrap();
     broker.reset();
-    assert_eq!((take(&mut broker, 1), broker.stats()), (None, Stats::default()));
-    add(&mut broker, evaluation(1, "a", 50), 2);
-    let (_, after) = take(&mut broker, 2).unwrap();
-    assert_eq!(broker.acknowledge(id(1), before, clocks(2)), Err(StaleDelivery));
-    assert_eq!(broker.pause(id(1), before), Err(StaleDelivery));
-    assert!(broker.acknowledge(id(1), after, clocks(2)).is_ok());
+    assert_eq!((dequeue(&mut broker, 1), broker.stats()), (None, Stats::default()));
+    enqueue(&mut broker, evaluation(1, "a", 50), 2);
+    let (_, new_token) = dequeue(&mut broker, 2).unwrap();
+    assert_eq!(broker.acknowledge(id(1), old_token, clocks(2)), Err(StaleDelivery));
+    assert_eq!(broker.pause(id(1), old_token), Err(StaleDelivery));
+    assert!(broker.acknowledge(id(1), new_token, clocks(2)).is_ok());
 }
 
 #[test]
 fn the_same_job_id_in_another_namespace_is_another_job() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 1);
-    add(&mut broker, Evaluation { namespace: "other".into(), ..evaluation(2, "a", 50) }, 1);
-    assert!(take(&mut broker, 1).is_some() && take(&mut broker, 1).is_some());
+    enqueue(&mut broker, evaluation(1, "a", 50), 1);
+    enqueue(&mut broker, Evaluation { namespace: "other".into(), ..evaluation(2, "a", 50) }, 1);
+    assert!(dequeue(&mut broker, 1).is_some() && dequeue(&mut broker, 1).is_some());
 }
 
 #[test]
 fn a_delayed_evaluation_is_ready_at_its_time() {
     let mut broker = Broker::new(Limits::default());
-    assert_eq!(add(&mut broker, Evaluation { wait_until: at(10), ..evaluation(1, "a", 50) }, 1), []);
-    assert_eq!(broker.next_due(), Some(at(10)));
+    assert_eq!(enqueue(&mut broker, Evaluation { wait_until: time_at(10), ..evaluation(1, "a", 50) }, 1), []);
+    assert_eq!(broker.next_due(), Some(time_at(10)));
     assert_eq!(broker.tick(clocks(9)), []);
     assert_eq!(broker.tick(clocks(10)), [Action::Wake]);
-    assert_eq!(take(&mut broker, 10).unwrap().0, 1);
+    assert_eq!(dequeue(&mut broker, 10).unwrap().0, 1);
 }
 
 #[test]
-fn a_clock_that_is_set_back_makes_nothing_wait_longer() {
+fn setting_the_wall_clock_back_does_not_extend_delays() {
     let mut broker = Broker::new(Limits::default());
     let delayed = |number, job| {
-        let (create_time, wait_until) = (at(7200).unix_nanos(), at(7300));
+        let (create_time, wait_until) = (time_at(7200).unix_nanos(), time_at(7300));
         Arc::new(Evaluation { create_time, wait_until, ..evaluation(number, job, 50) })
     };
-    let back_by_an_hour = |seconds: i64| Now { wall: at(seconds - 3600), monotonic: at(seconds) };
+    let back_by_an_hour = |seconds: i64| Now { wall: time_at(seconds - 3600), monotonic: time_at(seconds) };
     broker.enqueue(delayed(1, "a"), clocks(7200));
     // A new leader enqueues it without knowing how long it has waited.
     broker.enqueue(delayed(2, "b"), back_by_an_hour(7250));
     assert_eq!(broker.tick(back_by_an_hour(7299)), []);
     assert_eq!(broker.tick(back_by_an_hour(7300)), [Action::Wake]);
-    let (first, token) = take(&mut broker, 7300).unwrap();
+    let (first, token) = dequeue(&mut broker, 7300).unwrap();
     assert_eq!(first, 1);
     broker.nack(id(1), token, back_by_an_hour(7300)).unwrap();
     assert_eq!(broker.tick(back_by_an_hour(7301)), [Action::Wake]);
-    assert_eq!(take(&mut broker, 7301).unwrap().0, 1);
-    assert_eq!(broker.next_due(), Some(at(7350)));
+    assert_eq!(dequeue(&mut broker, 7301).unwrap().0, 1);
+    assert_eq!(broker.next_due(), Some(time_at(7350)));
     assert_eq!(broker.tick(back_by_an_hour(7350)), [Action::Wake]);
-    assert_eq!(take(&mut broker, 7350).unwrap().0, 2);
+    assert_eq!(dequeue(&mut broker, 7350).unwrap().0, 2);
 }
 
 #[test]
 fn a_delayed_evaluation_is_not_superseded() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 0);
-    let (_, token) = take(&mut broker, 0).unwrap();
-    add(&mut broker, Evaluation { wait_until: at(10), ..evaluation(2, "a", 50) }, 0);
+    enqueue(&mut broker, evaluation(1, "a", 50), 0);
+    let (_, token) = dequeue(&mut broker, 0).unwrap();
+    enqueue(&mut broker, Evaluation { wait_until: time_at(10), ..evaluation(2, "a", 50) }, 0);
     assert_eq!(broker.tick(clocks(10)), []);
-    add(&mut broker, evaluation(3, "a", 50), 10);
-    add(&mut broker, evaluation(4, "a", 50), 10);
+    enqueue(&mut broker, evaluation(3, "a", 50), 10);
+    enqueue(&mut broker, evaluation(4, "a", 50), 10);
     assert_eq!(broker.acknowledge(id(1), token, clocks(10)).unwrap(), [Action::Cancel(vec![id(3)]), Action::Wake]);
-    let (newest, token) = take(&mut broker, 10).unwrap();
+    let (newest, token) = dequeue(&mut broker, 10).unwrap();
     assert_eq!((newest, broker.stats().pending), (4, 1));
     assert_eq!(broker.acknowledge(id(4), token, clocks(10)).unwrap(), [Action::Wake]);
-    assert_eq!(take(&mut broker, 10).unwrap().0, 2);
+    assert_eq!(dequeue(&mut broker, 10).unwrap().0, 2);
 }
 
 #[test]
 fn a_nacked_evaluation_is_redelivered_and_fails_at_the_delivery_limit() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 0);
-    add(&mut broker, evaluation(2, "a", 50), 0);
-    let (_, token) = take(&mut broker, 0).unwrap();
+    enqueue(&mut broker, evaluation(1, "a", 50), 0);
+    enqueue(&mut broker, evaluation(2, "a", 50), 0);
+    let (_, token) = dequeue(&mut broker, 0).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(0)).unwrap(), []);
-    assert_eq!(take(&mut broker, 0), None, "it keeps the job's slot during the backoff");
+    assert_eq!(dequeue(&mut broker, 0), None, "it keeps the job's slot during the backoff");
     assert_eq!(broker.tick(clocks(1)), [Action::Wake]);
-    let (_, token) = take(&mut broker, 1).unwrap();
+    let (_, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(1)).unwrap(), []);
-    assert_eq!(broker.next_due(), Some(at(21)));
+    assert_eq!(broker.next_due(), Some(time_at(21)));
     broker.tick(clocks(21));
-    let (_, token) = take(&mut broker, 21).unwrap();
+    let (_, token) = dequeue(&mut broker, 21).unwrap();
     let actions = broker.nack(id(1), token, clocks(21)).unwrap();
-    assert!(matches!(&actions[..], [Action::GiveUp(failed), Action::Wake] if failed.id == id(1)));
-    assert_eq!(take(&mut broker, 21).unwrap().0, 2);
+    assert!(matches!(&actions[..], [Action::Fail(failed), Action::Wake] if failed.id == id(1)));
+    assert_eq!(dequeue(&mut broker, 21).unwrap().0, 2);
 }
 
 #[test]
 fn a_delivery_times_out_and_its_late_acknowledgement_is_rejected() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 0);
-    let (_, token) = take(&mut broker, 0).unwrap();
+    enqueue(&mut broker, evaluation(1, "a", 50), 0);
+    let (_, token) = dequeue(&mut broker, 0).unwrap();
     broker.tick(clocks(60));
     broker.tick(clocks(61));
-    let (_, second) = take(&mut broker, 61).unwrap();
+    let (_, second) = dequeue(&mut broker, 61).unwrap();
     assert_eq!(broker.acknowledge(id(1), token, clocks(62)), Err(StaleDelivery));
     assert!(broker.acknowledge(id(1), second, clocks(62)).is_ok());
 }
 
 #[test]
-fn waiting_for_a_plan_does_not_cost_the_worker_its_evaluation() {
+fn paused_delivery_does_not_time_out() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 0);
-    let (_, token) = take(&mut broker, 0).unwrap();
+    enqueue(&mut broker, evaluation(1, "a", 50), 0);
+    let (_, token) = dequeue(&mut broker, 0).unwrap();
     broker.pause(id(1), token).unwrap();
     assert_eq!(broker.next_due(), None);
     assert_eq!(broker.tick(clocks(600)), []);
     broker.resume(id(1), token, clocks(600)).unwrap();
-    assert_eq!(broker.next_due(), Some(at(660)));
+    assert_eq!(broker.next_due(), Some(time_at(660)));
     assert!(broker.acknowledge(id(1), token, clocks(601)).is_ok());
 }
 
 #[test]
 fn an_evaluation_enqueued_while_in_flight_is_delivered_again() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 0);
-    let (_, token) = take(&mut broker, 0).unwrap();
-    add(&mut broker, evaluation(1, "a", 50), 1);
-    assert_eq!(take(&mut broker, 1), None);
+    enqueue(&mut broker, evaluation(1, "a", 50), 0);
+    let (_, token) = dequeue(&mut broker, 0).unwrap();
+    enqueue(&mut broker, evaluation(1, "a", 50), 1);
+    assert_eq!(dequeue(&mut broker, 1), None);
     assert_eq!(broker.acknowledge(id(1), token, clocks(2)).unwrap(), [Action::Wake]);
-    assert_eq!(take(&mut broker, 2).unwrap().0, 1);
+    assert_eq!(dequeue(&mut broker, 2).unwrap().0, 1);
 }
 
 #[test]
-fn a_forgotten_evaluation_makes_way_for_the_next_of_its_job() {
+fn forgetting_an_evaluation_releases_the_next_of_its_job() {
     let mut broker = Broker::new(Limits::default());
-    add(&mut broker, evaluation(1, "a", 50), 0);
-    add(&mut broker, evaluation(2, "a", 50), 0);
+    enqueue(&mut broker, evaluation(1, "a", 50), 0);
+    enqueue(&mut broker, evaluation(2, "a", 50), 0);
     assert_eq!(broker.forget(&[id(1)]), [Action::Wake]);
-    assert_eq!(take(&mut broker, 0).unwrap().0, 2);
+    assert_eq!(dequeue(&mut broker, 0).unwrap().0, 2);
     broker.forget(&[id(2)]);
     assert_eq!(broker.stats(), Stats::default());
     assert_eq!(broker.next_due(), None);

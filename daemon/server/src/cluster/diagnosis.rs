@@ -17,23 +17,24 @@ pub(super) fn missing_servers(
     let (local, foreign): (Vec<&GossipServer>, Vec<&GossipServer>) =
         servers.iter().partition(|server| server.region == region);
     let is_alive = |server: &GossipServer| server.status == Status::Alive;
-    let ready = local.iter().filter(|server| is_alive(server) && server.expect == expect).count();
+    let ready = local.iter().filter(|server| is_alive(server) && server.bootstrap_expect == expect).count();
     let mut causes = Vec::new();
-    let elsewhere = foreign.iter().filter(|server| is_alive(server));
-    if let Some(names) = list(elsewhere.map(|server| format!("{} (region {:?})", server.name, server.region.as_str())))
+    let other_regions = foreign.iter().filter(|server| is_alive(server));
+    if let Some(names) =
+        format_names(other_regions.map(|server| format!("{} (region {:?})", server.name, server.region.as_str())))
     {
         causes.push(format!(
             "servers of other regions do not count: {names}; give all servers of one cluster the same `region`"
         ));
     }
-    let passive = local.iter().filter(|server| is_alive(server) && server.expect == 0);
-    if let Some(names) = list(passive.map(|server| server.name.to_string())) {
+    let without_expect = local.iter().filter(|server| is_alive(server) && server.bootstrap_expect == 0);
+    if let Some(names) = format_names(without_expect.map(|server| server.name.to_string())) {
         causes.push(format!(
             "servers without bootstrap_expect do not count: {names}; set bootstrap_expect = {expect} there"
         ));
     }
     let failed = local.iter().filter(|server| server.status == Status::Failed);
-    if let Some(names) = list(failed.map(|server| server.name.to_string())) {
+    if let Some(names) = format_names(failed.map(|server| server.name.to_string())) {
         causes.push(format!("failed servers do not count: {names}; start them, or check their gossip port"));
     }
     causes.extend(join_failure.map(|error| format!("the last join failed: {error}")));
@@ -49,7 +50,7 @@ pub(super) fn missing_servers(
 /// Why a server without `bootstrap_expect` is in no cluster. `servers` includes that server.
 pub(super) fn not_added(servers: &[GossipServer], region: &str, join_failure: Option<&str>) -> String {
     let alive = || servers.iter().filter(|server| server.status == Status::Alive);
-    let foreign = list(alive().filter(|server| server.region != region).map(|server| server.name.to_string()));
+    let foreign = format_names(alive().filter(|server| server.region != region).map(|server| server.name.to_string()));
     let cause = match (foreign, join_failure) {
         _ if alive().filter(|server| server.region == region).count() > 1 => {
             "if the cluster is new, set bootstrap_expect on its servers".to_owned()
@@ -65,11 +66,11 @@ pub(super) fn not_added(servers: &[GossipServer], region: &str, join_failure: Op
 pub(super) fn unreachable_rpc(server: &GossipServer, error: &impl std::fmt::Display) -> String {
     format!(
         "{} is alive in gossip, but RPC to {} fails ({error}); check that both servers have the same `tls` settings and CA, and check its advertise.rpc and the firewall",
-        server.name, server.rpc
+        server.name, server.rpc_address
     )
 }
 
-fn list(names: impl Iterator<Item = String>) -> Option<String> {
+fn format_names(names: impl Iterator<Item = String>) -> Option<String> {
     let mut names: Vec<String> = names.collect();
     names.sort();
     if names.len() > MAX_NAMED {
@@ -86,19 +87,19 @@ mod tests {
 
     use super::*;
 
-    fn server(name: &str, region: &str, expect: u32) -> GossipServer {
+    fn server(name: &str, region: &str, bootstrap_expect: u32) -> GossipServer {
         GossipServer {
             id: ServerId(NodeId([1; 16])),
             name: format!("{name}.{region}").into(),
             region: region.into(),
-            rpc: "127.0.0.1:4647".to_owned(),
-            expect,
+            rpc_address: "127.0.0.1:4647".to_owned(),
+            bootstrap_expect,
             status: Status::Alive,
         }
     }
 
     #[test]
-    fn servers_of_other_regions_are_named_and_no_join_is_advised() {
+    fn names_servers_of_other_regions_and_advises_no_join() {
         let servers = [server("a", "north", 3), server("b", "south", 3), server("c", "west", 3)];
         let text = missing_servers(&servers, "north", 3, None);
         assert!(text.starts_with("1 of the 3 servers"), "{text}");
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_joined_only_another_region_is_told_so() {
+    fn reports_that_all_known_servers_are_in_other_regions() {
         let text = not_added(&[server("a", "north", 0), server("b", "south", 1)], "north", None);
         assert!(text.contains("belong to other regions: b.south"), "{text}");
     }

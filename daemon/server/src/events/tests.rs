@@ -31,12 +31,12 @@ fn node(number: u8) -> Event {
 
 /// The number of node events that fit into the buffer.
 fn buffer_capacity() -> u64 {
-    (MAX_BUFFER_BYTES / weight(&node(1))) as u64
+    (MAX_BUFFER_BYTES / estimated_size(&node(1))) as u64
 }
 
-fn next(subscription: &mut Subscription) -> Option<Result<Value, SubscriptionError>> {
+fn poll_next(subscription: &mut Subscription) -> Option<Result<Value, SubscriptionError>> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    match std::pin::pin!(subscription.next()).poll(&mut context) {
+    match std::pin::pin!(subscription.next_sequence()).poll(&mut context) {
         std::task::Poll::Ready(line) => Some(line.map(|line| serde_json::from_str(&line).unwrap())),
         std::task::Poll::Pending => None,
     }
@@ -44,11 +44,11 @@ fn next(subscription: &mut Subscription) -> Option<Result<Value, SubscriptionErr
 
 fn indexes(events: &Events, topics: &[&str], namespace: &str, from: u64) -> Vec<u64> {
     let mut subscription = events.subscribe(Filter::new(topics.iter().copied(), namespace), from);
-    std::iter::from_fn(|| Some(next(&mut subscription)?.unwrap()["Index"].as_u64().unwrap())).collect()
+    std::iter::from_fn(|| Some(poll_next(&mut subscription)?.unwrap()["Index"].as_u64().unwrap())).collect()
 }
 
 #[test]
-fn a_filter_takes_topics_keys_other_keys_and_the_namespace() {
+fn filter_matches_topics_keys_filter_keys_and_namespace() {
     let events = Events::default();
     events.push(1, [evaluation(1, "web", "default")].into());
     events.push(2, [evaluation(2, "web", "team")].into());
@@ -70,11 +70,11 @@ fn a_filter_takes_topics_keys_other_keys_and_the_namespace() {
 }
 
 #[test]
-fn a_line_has_the_fields_that_clients_of_nomad_read() {
+fn line_has_the_fields_of_nomads_event_stream() {
     let events = Events::default();
     events.push(7, [evaluation(1, "web", "default"), node(2)].into());
     let mut subscription = events.subscribe(Filter::new(["Evaluation"], "default"), 0);
-    let line = next(&mut subscription).unwrap().unwrap();
+    let line = poll_next(&mut subscription).unwrap().unwrap();
     assert_eq!(line["Index"], 7);
     let event = &line["Events"][0];
     assert_eq!(line["Events"].as_array().unwrap().len(), 1);
@@ -100,46 +100,51 @@ fn a_slow_subscriber_gets_an_error_and_is_dropped() {
     let events = Events::default();
     events.push(1, [node(1)].into());
     let mut slow = events.subscribe(Filter::new([], "*"), 0);
-    assert!(next(&mut slow).unwrap().is_ok());
+    assert!(poll_next(&mut slow).unwrap().is_ok());
     (2..=buffer_capacity() + 2).for_each(|index| events.push(index, [node(1)].into()));
-    assert_eq!(next(&mut slow), Some(Err(SubscriptionError::TooSlow { after: 1 })));
+    assert_eq!(poll_next(&mut slow), Some(Err(SubscriptionError::TooSlow { after: 1 })));
     let mut caught_up = events.subscribe(Filter::new([], "*"), u64::MAX);
-    events.forget();
-    assert!(next(&mut caught_up).unwrap().is_err(), "a gap is always reported");
+    events.clear();
+    assert!(poll_next(&mut caught_up).unwrap().is_err(), "a gap is always reported");
 }
 
 #[test]
-fn a_replaced_state_ends_the_subscriptions_before_it_and_none_after_it() {
+fn state_replacement_ends_only_earlier_subscriptions() {
     let events = Events::default();
-    events.take(AppliedEntry { index: 1, events: [node(1)].into(), assigned: Arc::default(), replaced: false });
+    events.ingest(AppliedEntry { index: 1, events: [node(1)].into(), assigned: Arc::default(), state_replaced: false });
     let mut before = events.subscribe(Filter::new([], "*"), 0);
-    events.take(AppliedEntry { index: 9, events: Arc::default(), assigned: Arc::default(), replaced: true });
+    events.ingest(AppliedEntry { index: 9, events: Arc::default(), assigned: Arc::default(), state_replaced: true });
     let mut after = events.subscribe(Filter::new([], "*"), 0);
-    events.take(AppliedEntry { index: 10, events: [node(1)].into(), assigned: Arc::default(), replaced: false });
-    assert!(next(&mut before).unwrap().is_err());
-    assert_eq!(next(&mut after).unwrap().unwrap()["Index"], 10);
+    events.ingest(AppliedEntry {
+        index: 10,
+        events: [node(1)].into(),
+        assigned: Arc::default(),
+        state_replaced: false,
+    });
+    assert!(poll_next(&mut before).unwrap().is_err());
+    assert_eq!(poll_next(&mut after).unwrap().unwrap()["Index"], 10);
 }
 
 #[test]
-fn the_buffer_is_bounded_by_what_its_events_weigh() {
+fn buffer_is_bounded_by_estimated_event_size() {
     let events = Events::default();
-    let many: Arc<[Event]> = (0..buffer_capacity() / 8).map(|_| node(1)).collect();
-    (1..=100).for_each(|index| events.push(index, Arc::clone(&many)));
+    let batch: Arc<[Event]> = (0..buffer_capacity() / 8).map(|_| node(1)).collect();
+    (1..=100).for_each(|index| events.push(index, Arc::clone(&batch)));
     let buffer = events.buffer();
-    assert!(buffer.weight <= MAX_BUFFER_BYTES && buffer.batches.len() == 8, "{}", buffer.weight);
+    assert!(buffer.size <= MAX_BUFFER_BYTES && buffer.batches.len() == 8, "{}", buffer.size);
     drop(buffer);
     events.push(101, (0..100_000).map(|_| node(1)).collect());
     assert_eq!(events.buffer().batches.len(), MIN_BATCHES, "the newest are kept however large");
 }
 
 #[test]
-fn a_larger_event_has_a_higher_weight() {
+fn larger_event_has_a_larger_estimated_size() {
     let reported = |events: usize| {
-        let event = TaskEvent::new(TaskEventKind::Terminated, Time(1)).with(detail::EXIT_CODE, 3);
+        let event = TaskEvent::new(TaskEventKind::Terminated, Time(1)).with_detail(detail::EXIT_CODE, 3);
         let state = TaskState { events: vec![event; events], ..TaskState::default() };
         let allocation =
             Allocation { task_states: SmallMap::from([(Text::from("t"), state)]), ..Allocation::default() };
-        weight(&Event {
+        estimated_size(&Event {
             kind: EventKind::AllocationUpdated,
             subject: Subject::Allocation(AllocationId::NONE),
             payload: Some(Payload::Allocation(Arc::new(allocation))),
@@ -150,7 +155,7 @@ fn a_larger_event_has_a_higher_weight() {
         let group = TaskGroup { tasks: vec![Task::default(); count], ..TaskGroup::default() };
         let job = Arc::new(Job { task_groups: vec![group], ..Job::default() });
         let subject = Subject::DeletedJob(Arc::clone(&job));
-        weight(&Event { kind: EventKind::JobDeregistered, subject, payload: Some(Payload::Job(job)) })
+        estimated_size(&Event { kind: EventKind::JobDeregistered, subject, payload: Some(Payload::Job(job)) })
     };
     assert!(reported(10) < tasks(1) && tasks(1) + 1000 < tasks(2));
 }
@@ -158,20 +163,20 @@ fn a_larger_event_has_a_higher_weight() {
 #[test]
 fn json_is_cached_only_for_the_newest_batches() {
     let events = Events::default();
-    let mut listening = events.subscribe(Filter::new([], "*"), 0);
-    let all: Vec<u64> = (1..=JSON_CACHE_BATCHES as u64 + 5).collect();
-    for &index in &all {
+    let mut subscription = events.subscribe(Filter::new([], "*"), 0);
+    let all_indexes: Vec<u64> = (1..=JSON_CACHE_BATCHES as u64 + 5).collect();
+    for &index in &all_indexes {
         events.push(index, [node(1)].into());
-        assert!(next(&mut listening).unwrap().is_ok());
+        assert!(poll_next(&mut subscription).unwrap().is_ok());
     }
     let cached_count = || events.buffer().batches.iter().filter(|batch| batch.json_cache.get().is_some()).count();
     assert_eq!(cached_count(), JSON_CACHE_BATCHES);
-    assert_eq!(indexes(&events, &[], "*", 0), all, "a resuming subscriber gets all events");
+    assert_eq!(indexes(&events, &[], "*", 0), all_indexes, "a resuming subscriber gets all events");
     assert_eq!(cached_count(), JSON_CACHE_BATCHES);
 }
 
 #[test]
-fn the_json_of_an_event_is_made_once_for_all() {
+fn event_json_is_serialised_once_for_all_subscribers() {
     let events = Events::default();
     events.push(1, [node(1)].into());
     let batch = events.buffer().batches[0].clone();

@@ -47,7 +47,7 @@ pub(crate) struct Claims {
 
 impl Claims {
     /// Sets the times and the ID.
-    pub(super) fn issued(self, now: Time, random: [u8; 16]) -> Self {
+    pub(super) fn with_issue_time(self, now: Time, random: [u8; 16]) -> Self {
         let exp = (self.ttl.0 > 0).then(|| now.plus(self.ttl).0 / NANOS_PER_SECOND);
         let seconds = now.0 / NANOS_PER_SECOND;
         Self { exp, iat: seconds, nbf: seconds, jti: ObjectId::from_random(random).to_string(), ..self }
@@ -55,8 +55,14 @@ impl Claims {
 }
 
 /// The claims of a task's identity, or of the group's default one if the task is empty. `None` if there is no such identity.
-pub(super) fn of(config: &Config, state: &State, allocation: &Allocation, task: &str, name: &str) -> Option<Claims> {
-    let job = state.job_of(allocation)?;
+pub(super) fn for_task(
+    config: &Config,
+    state: &State,
+    allocation: &Allocation,
+    task: &str,
+    name: &str,
+) -> Option<Claims> {
+    let job = state.job_for_allocation(allocation)?;
     let workload = resolve::workload(state, allocation, task)?;
     let task = if task.is_empty() { None } else { Some(job.group(&allocation.task_group)?.task(task)?) };
     let identity = task.and_then(|task| {
@@ -71,32 +77,36 @@ pub(super) fn of(config: &Config, state: &State, allocation: &Allocation, task: 
         None if name == DEFAULT_NAME => vec![DEFAULT_AUDIENCE.to_owned()],
         None => return None,
     };
-    let vault =
-        task.and_then(|task| task.vault.as_ref()).filter(|vault| name.strip_prefix("vault_") == Some(cluster(vault)));
+    let vault = task
+        .and_then(|task| task.vault.as_ref())
+        .filter(|vault| name.strip_prefix("vault_") == Some(vault_cluster(vault)));
 
     let namespace = state.namespace(&allocation.namespace);
-    let chosen = identity.and_then(|identity| identity.extra_claims.as_deref()).unwrap_or_default();
-    let optional =
-        namespace.into_iter().flat_map(|found| &found.optional_extra_claims).filter(|(key, _)| chosen.contains(key));
-    let vault_identity = vault.and_then(|vault| config.identity.vaults.get(cluster(vault)));
+    let requested_claims = identity.and_then(|identity| identity.extra_claims.as_deref()).unwrap_or_default();
+    let optional = namespace
+        .into_iter()
+        .flat_map(|found| &found.optional_extra_claims)
+        .filter(|(key, _)| requested_claims.contains(key));
+    let vault_identity = vault.and_then(|vault| config.identity.vaults.get(vault_cluster(vault)));
     // Later entries win, so a job's choice cannot replace what an operator requires.
     let templates = optional
         .chain(namespace.into_iter().flat_map(|found| &found.required_extra_claims))
         .chain(vault_identity.into_iter().flat_map(|found| &found.extra_claims));
     let node = state.node(allocation.node_id).map(AsRef::as_ref);
-    let fill = |template: &String| {
-        let lookup =
-            |name: &str| Some(variable(name, job, &workload, node, vault).unwrap_or_else(|| format!("${{{name}}}")));
+    let render = |template: &String| {
+        let lookup = |name: &str| {
+            Some(resolve_variable(name, job, &workload, node, vault).unwrap_or_else(|| format!("${{{name}}}")))
+        };
         interpolate(template, lookup).unwrap_or_else(|| template.clone())
     };
     let Workload { namespace, job_id, group, task, allocation_id } = &workload;
     Some(Claims {
         aud: match audience.as_slice() {
             [] => Value::Null,
-            [one] => json!(one),
-            several => json!(several),
+            [single] => json!(single),
+            multiple => json!(multiple),
         },
-        extra_claims: templates.map(|(key, template)| (key.clone(), fill(template))).collect(),
+        extra_claims: templates.map(|(key, template)| (key.clone(), render(template))).collect(),
         iss: config.identity.oidc_issuer.clone(),
         nomad_allocation_id: *allocation_id,
         nomad_job_id: job_id.to_string(),
@@ -110,12 +120,18 @@ pub(super) fn of(config: &Config, state: &State, allocation: &Allocation, task: 
     })
 }
 
-fn cluster(vault: &Vault) -> &str {
+fn vault_cluster(vault: &Vault) -> &str {
     if vault.cluster.is_empty() { "default" } else { &vault.cluster }
 }
 
 /// The value of a `${…}` in an extra claim.
-fn variable(name: &str, job: &Job, workload: &Workload, node: Option<&Node>, vault: Option<&Vault>) -> Option<String> {
+fn resolve_variable(
+    name: &str,
+    job: &Job,
+    workload: &Workload,
+    node: Option<&Node>,
+    vault: Option<&Vault>,
+) -> Option<String> {
     let vault_field = |field: fn(&Vault) -> &str| vault.map_or("", field).to_owned();
     Some(match name {
         "job.region" => job.region.to_string(),
@@ -129,7 +145,7 @@ fn variable(name: &str, job: &Job, workload: &Workload, node: Option<&Node>, vau
         "node.datacenter" => node?.datacenter.to_string(),
         "node.pool" => node?.node_pool.to_string(),
         "node.class" => node?.node_class.to_string(),
-        "vault.cluster" => vault_field(cluster),
+        "vault.cluster" => vault_field(vault_cluster),
         "vault.namespace" => vault_field(|vault| &vault.namespace),
         "vault.role" => vault_field(|vault| &vault.role),
         other => job.meta.get(other.strip_prefix("job.meta.")?).cloned().unwrap_or_default(),

@@ -1,6 +1,8 @@
 //! Runs job admission with the cluster state and server configuration that it needs.
 
-use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, ScopeLookup, VaultCluster};
+use nomadd_admission::{
+    AdmissionContext, AdmissionError, AdmittedJob, DriverValidator, Limits, ScopeLookup, VaultCluster,
+};
 use nomadd_model::{Namespace, Node, NodePool, spec};
 use nomadd_state::State;
 use serde_json::{Map, Value};
@@ -9,9 +11,9 @@ use super::{attribute_warnings, periodic};
 use crate::config::{DriverCheck, IdentityConfig};
 use crate::server::Server;
 
-struct Cluster<'a>(&'a State, &'a IdentityConfig);
+struct StateScope<'a>(&'a State, &'a IdentityConfig);
 
-impl ScopeLookup for Cluster<'_> {
+impl ScopeLookup for StateScope<'_> {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.0.namespace(name).map(AsRef::as_ref)
     }
@@ -34,9 +36,9 @@ impl ScopeLookup for Cluster<'_> {
     }
 }
 
-struct Check<'a>(&'a DriverCheck);
+struct SchemaValidator<'a>(&'a DriverCheck);
 
-impl Drivers for Check<'_> {
+impl DriverValidator for SchemaValidator<'_> {
     fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String> {
         (self.0)(driver, &Value::Object(config.clone())).err().into_iter().collect()
     }
@@ -48,7 +50,7 @@ pub(super) fn admit(
     state: &State,
     submitted: spec::Job,
     namespace: &str,
-) -> Result<Admitted, AdmissionError> {
+) -> Result<AdmittedJob, AdmissionError> {
     let config = server.config();
     let namespace = if namespace.is_empty() { "default" } else { namespace };
     let job_namespace = submitted.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(namespace);
@@ -62,8 +64,8 @@ pub(super) fn admit(
             max_count: config.max_job_count(),
         },
         scheduler: state.scheduler_configuration(),
-        scope: &Cluster(state, &config.identity),
-        drivers: &Check(&config.driver_check),
+        scope: &StateScope(state, &config.identity),
+        drivers: &SchemaValidator(&config.driver_check),
         existing: existing.map(AsRef::as_ref),
         now: server.now(),
     };

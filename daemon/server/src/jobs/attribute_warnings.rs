@@ -27,7 +27,7 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
         let missing = format!("no node has {text}, by which the job is constrained or spread");
         match state.nodes().take(MAX_SUGGESTION_NODES).find_map(|node| target.suggest_name(node)) {
             Some(suggestion) => Some(format!("{missing}; did you mean {suggestion}?")),
-            None => (target == Target::Nothing || is_expected && is_operator_defined(text)).then_some(missing),
+            None => (target == Target::Unresolvable || is_expected && is_operator_defined(text)).then_some(missing),
         }
     };
     referenced_attributes(job).into_iter().take(MAX_ATTRIBUTES).filter_map(warning).collect()
@@ -42,21 +42,21 @@ fn referenced_attributes(job: &Job) -> BTreeMap<&str, bool> {
     let affinities = job.affinities.iter().chain(groups().flat_map(|group| &group.affinities));
     let affinities = affinities.chain(tasks().flat_map(|task| &task.affinities));
     let spreads = job.spreads.iter().chain(groups().flat_map(|group| &group.spreads));
-    let all = constraints
-        .map(|each| (each.l_target.as_str(), requires_attribute(each)))
-        .chain(affinities.map(|each| (each.l_target.as_str(), false)))
-        .chain(spreads.map(|each| (each.attribute.as_str(), true)));
-    let mut named = BTreeMap::new();
-    for (text, is_expected) in all.filter(|(text, _)| text.starts_with("${")) {
-        *named.entry(text).or_default() |= is_expected;
+    let references = constraints
+        .map(|item| (item.l_target.as_str(), requires_attribute(item)))
+        .chain(affinities.map(|item| (item.l_target.as_str(), false)))
+        .chain(spreads.map(|item| (item.attribute.as_str(), true)));
+    let mut attributes = BTreeMap::new();
+    for (text, is_expected) in references.filter(|(text, _)| text.starts_with("${")) {
+        *attributes.entry(text).or_default() |= is_expected;
     }
-    named
+    attributes
 }
 
 /// Whether an attribute depends on a node's location or its operator's configuration. Servers add constraints on some
 /// of the other attributes themselves.
 fn is_operator_defined(text: &str) -> bool {
-    ["${attr.platform.", "${attr.unique.platform.", "${meta."].iter().any(|start| text.starts_with(start))
+    ["${attr.platform.", "${attr.unique.platform.", "${meta."].iter().any(|prefix| text.starts_with(prefix))
 }
 
 /// Whether a constraint assumes that nodes have its attribute. Operators label nodes to keep jobs off them, and often
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attribute_on_no_node_draws_a_warning_unless_it_may_be_absent() {
+    fn warns_about_an_attribute_on_no_node_unless_it_may_be_absent() {
         let constraint = |target: &str, operand: &str| Constraint {
             l_target: target.to_owned(),
             r_target: "x".to_owned(),

@@ -7,8 +7,8 @@ mod validate;
 use nomadd_model::{EvaluationId, JobDispatchRequest, JobDispatchResponse, Text};
 use nomadd_state::{Command, CommandSet, JobDispatch, Refused, Response};
 
-use super::may_register;
-use crate::batch::Batched;
+use super::check_registration_allowed;
+use crate::batch::BatchWriter;
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
@@ -28,9 +28,9 @@ pub async fn dispatch(
     request: JobDispatchRequest,
     idempotency_token: &str,
 ) -> EndpointResult<(u64, JobDispatchResponse)> {
-    may_register(server, caller, &server.state())?;
+    check_registration_allowed(server, caller, &server.state())?;
     for _ in 0..MAX_ATTEMPTS {
-        let command = prepare(server, namespace, &request, idempotency_token)?;
+        let command = build_command(server, namespace, &request, idempotency_token)?;
         let response = if server.state().command_set() >= CommandSet::SECOND {
             server.dispatches().write(command).await?
         } else {
@@ -58,7 +58,12 @@ fn dispatch_response(id: &str, create_index: u64, eval_id: EvaluationId) -> JobD
     }
 }
 
-fn prepare(server: &Server, namespace: &str, request: &JobDispatchRequest, token: &str) -> EndpointResult<JobDispatch> {
+fn build_command(
+    server: &Server,
+    namespace: &str,
+    request: &JobDispatchRequest,
+    token: &str,
+) -> EndpointResult<JobDispatch> {
     let state = server.state();
     let parent =
         state.job(namespace, &request.job_id).ok_or_else(|| EndpointError::refused("parameterized job not found"))?;
@@ -77,14 +82,14 @@ fn prepare(server: &Server, namespace: &str, request: &JobDispatchRequest, token
         payload: request.payload.clone(),
         priority: request.priority,
         idempotency_token: token.into(),
-        evaluation_id: evaluation::id(seeds),
+        evaluation_id: evaluation::new_id(seeds),
     })
 }
 
 /// Writes the dispatches that arrive during one write as one log entry.
-pub(crate) struct Dispatches;
+pub(crate) struct DispatchWriter;
 
-impl Batched for Dispatches {
+impl BatchWriter for DispatchWriter {
     type Item = JobDispatch;
     type Output = Response;
     type Metadata = ();
@@ -92,7 +97,7 @@ impl Batched for Dispatches {
     /// In KiB, with one more for each dispatch.
     const MAX_WEIGHT: usize = 512;
 
-    fn weigh(item: &JobDispatch) -> usize {
+    fn weight(item: &JobDispatch) -> usize {
         1 + (item.payload.0.len() + validate::meta_bytes(&item.meta)) / 1024
     }
 

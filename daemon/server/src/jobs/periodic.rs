@@ -3,7 +3,7 @@
 use nomadd_model::{EvaluationId, Job, Time};
 use nomadd_state::{ChildOutcome, Command, PeriodicLaunch, Response};
 
-use super::find;
+use super::find_job;
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
@@ -17,7 +17,7 @@ pub async fn force_periodic(
     namespace: &str,
     id: &str,
 ) -> EndpointResult<(u64, EvaluationId)> {
-    if find(&server.state(), namespace, id)?.periodic.is_none() {
+    if find_job(&server.state(), namespace, id)?.periodic.is_none() {
         return Err(EndpointError::refused("can't force launch non-periodic job"));
     }
     let launch = PeriodicLaunch {
@@ -25,7 +25,7 @@ pub async fn force_periodic(
         parent: id.into(),
         time: server.now(),
         forced: true,
-        evaluation_id: evaluation::id(&server.runtime().seeds),
+        evaluation_id: evaluation::new_id(&server.runtime().seeds),
     };
     match server.commit(Command::PeriodicLaunch(launch)).await?.response {
         Response::Child { index, evaluation_id, outcome: ChildOutcome::Created, .. } => Ok((index, evaluation_id)),

@@ -7,7 +7,7 @@ use nomadd_model::{Evaluation, EvaluationStatus, JobPlanRequest, JobPlanResponse
 use nomadd_scheduler::Context;
 use nomadd_state::{Command, JobRegister, State};
 
-use super::{admit, preserve};
+use super::{admit, preserve_from_existing};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
@@ -31,14 +31,14 @@ pub async fn plan(
     let submitted = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
     let mut admitted = admit::admit(server, &state, submitted, &namespace)
-        .map_err(|refused| EndpointError::refused(refused.to_string()))?;
+        .map_err(|rejection| EndpointError::refused(rejection.to_string()))?;
     let existing = state.job(&admitted.job.namespace, &admitted.job.id).cloned();
     let job_modify_index = existing.as_ref().map_or(0, |job| job.job_modify_index);
     if let Some(existing) = &existing {
-        preserve(&mut admitted.job, existing, preserve_counts, preserve_resources);
+        preserve_from_existing(&mut admitted.job, existing, preserve_counts, preserve_resources);
     }
-    if let Some(refused) = state.dependency_cycle(&admitted.job) {
-        return Err(refused.into());
+    if let Some(rejection) = state.dependency_cycle(&admitted.job) {
+        return Err(rejection.into());
     }
     let schedule = admitted.job.periodic.as_ref().filter(|periodic| periodic.enabled);
     let next_periodic_launch =
@@ -48,7 +48,7 @@ pub async fn plan(
     let evaluation = Evaluation {
         annotate_plan: true,
         status: EvaluationStatus::Pending,
-        ..evaluation::of_job(&admitted.job, Trigger::JobRegister, evaluation::id(&runtime.seeds))
+        ..evaluation::for_job(&admitted.job, Trigger::JobRegister, evaluation::new_id(&runtime.seeds))
     };
     let register = JobRegister {
         job: Arc::new(admitted.job),
@@ -72,7 +72,7 @@ pub async fn plan(
             (outcome, diff, registered.map(|job| nomadd_scheduler::dependencies(&trial_state, job)).unwrap_or_default())
         })
         .await
-        .map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
+        .map_err(|error| EndpointError::refused(error.to_string()))?;
     let failed = &outcome.evaluation.failed_tg_allocs;
     Ok((
         index,

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use nomadd_model::{EvaluationId, Job, JobRegisterResponse, JobRevertRequest, Trigger, spec};
 use nomadd_state::JobRegister;
 
-use super::{admit, assign_policy_ids, commit_registration, evaluation_of, find, may_register, or_default};
+use super::{
+    admit, assign_policy_ids, check_registration_allowed, commit_registration, find_job, namespace_or_default,
+    new_evaluation,
+};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
@@ -17,10 +20,10 @@ pub async fn revert(
     request: JobRevertRequest,
 ) -> EndpointResult<(u64, JobRegisterResponse)> {
     let JobRevertRequest { enforce_prior_version, job_id, job_version, namespace, region: _ } = request;
-    let namespace = or_default(namespace);
+    let namespace = namespace_or_default(namespace);
     let state = server.state();
-    may_register(server, caller, &state)?;
-    let current = find(&state, &namespace, &job_id)?;
+    check_registration_allowed(server, caller, &state)?;
+    let current = find_job(&state, &namespace, &job_id)?;
     if job_version == current.version {
         return Err(EndpointError::refused("can't revert to current version"));
     }
@@ -42,10 +45,10 @@ pub async fn revert(
     })?;
     // Admit it again, because the namespace's rules may have changed since.
     let admitted = admit::admit(server, &state, spec::Job::from(&**earlier), &namespace)
-        .map_err(|refused| EndpointError::refused(refused.to_string()))?;
+        .map_err(|error| EndpointError::refused(error.to_string()))?;
     let mut job = Job { stop: false, ..admitted.job };
     assign_policy_ids(server, &mut job);
-    let evaluation = evaluation_of(server, &job, Trigger::JobRegister, 0);
+    let evaluation = new_evaluation(server, &job, Trigger::JobRegister, 0);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
         job: Arc::new(job),

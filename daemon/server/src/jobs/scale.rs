@@ -6,7 +6,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, JobScale, State};
 
-use super::{job_modify_index, may_register};
+use super::{check_registration_allowed, job_modify_index};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
@@ -23,7 +23,7 @@ pub async fn scale(
     let ScalingRequest {
         count,
         error,
-        job_modify_index: enforced,
+        job_modify_index: enforced_index,
         message,
         meta,
         namespace: _,
@@ -32,34 +32,34 @@ pub async fn scale(
         target,
     } = request;
     let state = server.state();
-    may_register(server, caller, &state)?;
-    let bad = |text: String| Err(EndpointError::bad_request(text));
+    check_registration_allowed(server, caller, &state)?;
+    let bad_request = |text: String| Err(EndpointError::bad_request(text));
     let Some(group) = target.get("Group").filter(|group| !group.is_empty()) else {
-        return bad("missing task group name for scaling action".to_owned());
+        return bad_request("missing task group name for scaling action".to_owned());
     };
     if error && count.is_some() {
-        return bad("scaling action should not contain count if error is true".to_owned());
+        return bad_request("scaling action should not contain count if error is true".to_owned());
     }
     if count.is_some_and(|count| count < 0) {
-        return bad("scaling action count can't be negative".to_owned());
+        return bad_request("scaling action count can't be negative".to_owned());
     }
     let job = state.job(namespace, id).ok_or_else(|| EndpointError::not_found(format!("job {id:?} not found")))?;
     if job.kind == JobType::SystemBatch {
-        return bad(format!("cannot scale jobs of type {:?}", job.kind.as_str()));
+        return bad_request(format!("cannot scale jobs of type {:?}", job.kind.as_str()));
     }
     if job.kind == JobType::System && count.is_some_and(|count| count > 1) {
-        return bad("jobs of type \"system\" can only be scaled between 0 and 1".to_owned());
+        return bad_request("jobs of type \"system\" can only be scaled between 0 and 1".to_owned());
     }
-    let Some(found) = job.group(group) else {
-        return bad(format!("task group {group:?} specified for scaling does not exist in job"));
+    let Some(task_group) = job.group(group) else {
+        return bad_request(format!("task group {group:?} specified for scaling does not exist in job"));
     };
-    let previous = found.count;
+    let previous = task_group.count;
     if let Some(count) = count {
         check_bounds(&state, job, group, count, server.config().max_job_count()).map_err(EndpointError::bad_request)?;
     }
     // The new count of a periodic or parameterized job applies to its next children.
     let evaluation = (count.is_some() && !nomadd_state::is_parent(job))
-        .then(|| evaluation::of_job(job, Trigger::Scaling, evaluation::id(&server.runtime().seeds)));
+        .then(|| evaluation::for_job(job, Trigger::Scaling, evaluation::new_id(&server.runtime().seeds)));
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let now = server.now().unix_nanos();
     let event = ScalingEvent { count, error, message, meta, previous_count: previous, time: now, ..Default::default() };
@@ -70,7 +70,7 @@ pub async fn scale(
         count,
         event,
         evaluation,
-        enforce_index: (enforced != 0).then_some(enforced),
+        enforce_index: (enforced_index != 0).then_some(enforced_index),
         submit_time: now,
         tracked_versions: server.config().job_tracked_versions,
     };

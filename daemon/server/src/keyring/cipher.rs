@@ -8,7 +8,7 @@ use nomadd_state::{RootKey, Sealed, State, Table, WatchKey};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{PrivateKey, active, open};
+use super::{PrivateKey, active_key, unwrap_key};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
@@ -57,14 +57,14 @@ pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap
 /// could make an acknowledged write unreadable.
 pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<u8>) -> EndpointResult<Sealed> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
-    let usable = || {
+    let usable_key = || {
         let state = server.state();
-        let key = active(&state).filter(|key| is_replicated(server, key))?;
-        Some((key.meta.key_id, open(server.keystore(), key).ok()?))
+        let key = active_key(&state).filter(|key| is_replicated(server, key))?;
+        Some((key.meta.key_id, unwrap_key(server.keystore(), key).ok()?))
     };
     let wait = async {
         loop {
-            match usable() {
+            match usable_key() {
                 Some(key) => return key,
                 None => watcher.changed().await,
             }
@@ -97,7 +97,7 @@ pub(crate) fn decrypt_bytes(
     sealed: &Sealed,
 ) -> EndpointResult<Vec<u8>> {
     let Sealed { key_id, data } = sealed;
-    let key = state.root_key(*key_id).and_then(|key| open(server.keystore(), key).ok()).ok_or_else(|| {
+    let key = state.root_key(*key_id).and_then(|key| unwrap_key(server.keystore(), key).ok()).ok_or_else(|| {
         EndpointError::new(503, format!(
             "cannot decrypt {owner}: this server lacks root key {key_id}; if no other server has it, import it with `nomadctl operator root keyring import`"
         ))
@@ -131,7 +131,7 @@ pub(super) fn decrypts_stored_data(state: &State, id: KeyId, key: &PrivateKey) -
 fn is_replicated(server: &Server, key: &RootKey) -> bool {
     let local_id = server.raft().id();
     let voters: Vec<_> = server.raft().configuration().members.into_iter().filter(|member| member.voter).collect();
-    let has_key = |id: String| key.wrappings.iter().any(|wrapping| *wrapping.server_id() == *id);
+    let has_key = |id: String| key.wrapped_keys.iter().any(|wrapping| *wrapping.server_id() == *id);
     voters.iter().filter(|member| member.id == local_id || has_key(member.id.to_string())).count() * 2 > voters.len()
 }
 
@@ -161,7 +161,7 @@ mod tests {
     use crate::keyring::PrivateParts;
 
     #[test]
-    fn a_ciphertext_opens_only_for_its_owner_and_with_its_key() {
+    fn ciphertext_decrypts_only_for_its_owner_and_key() {
         let key = |byte| PrivateKey { parts: PrivateParts { encryption: Bytes(vec![byte; 32]), ..Default::default() } };
         let items = b"hunter2".to_vec();
         let owner = Owner::Variable { namespace: "a", path: "b" };

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 use nomadd_fs::{Durability, write_atomic};
 use nomadd_model::{KeyId, Text};
-use nomadd_state::Wrapping;
+use nomadd_state::WrappedRootKey;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-const FILE: &str = "keystore";
+const FILE_NAME: &str = "keystore";
 const MAGIC: &[u8; 8] = b"nomaddK\x01";
-const KEY: usize = 32;
+const KEY_LEN: usize = 32;
 
 /// An error that makes the keystore unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum KeystoreError {
     /// A file system operation failed.
-    #[error("cannot {what} the keystore {path}: {source}")]
+    #[error("cannot {operation} the keystore {path}: {source}")]
     Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The file.
         path: PathBuf,
         /// The cause.
@@ -33,7 +33,7 @@ pub enum KeystoreError {
     #[error(
         "the keystore {path} has mode {mode:o}, and others may read it: chmod 600 it, and replace the keys that it protects"
     )]
-    Open {
+    InsecureMode {
         /// The file.
         path: PathBuf,
         /// Its mode.
@@ -44,7 +44,7 @@ pub enum KeystoreError {
         "the keystore {path} is damaged: restore it from a backup, or move it away and lose the root keys that only \
          it can decrypt"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
     },
@@ -72,38 +72,38 @@ impl std::fmt::Debug for Keystore {
 impl Keystore {
     /// Opens the keystore in a directory, and creates both if they are missing.
     pub fn open(directory: &Path, server_id: Text) -> Result<Self, KeystoreError> {
-        let path = directory.join(FILE);
-        let io = |what| {
+        let path = directory.join(FILE_NAME);
+        let io_error = |operation| {
             let path = path.clone();
-            move |source| KeystoreError::Io { what, path, source }
+            move |source| KeystoreError::Io { operation, path, source }
         };
-        std::fs::create_dir_all(directory).map_err(io("create the directory of"))?;
+        std::fs::create_dir_all(directory).map_err(io_error("create the directory of"))?;
         let random = SystemRandom::new();
         let bytes = match File::open(&path) {
             Ok(file) => {
-                let mode = file.metadata().map_err(io("stat"))?.mode() & 0o777;
+                let mode = file.metadata().map_err(io_error("stat"))?.mode() & 0o777;
                 if mode & 0o077 != 0 {
-                    return Err(KeystoreError::Open { path, mode });
+                    return Err(KeystoreError::InsecureMode { path, mode });
                 }
-                let mut bytes = Vec::with_capacity(MAGIC.len() + KEY);
-                file.take(1024).read_to_end(&mut bytes).map_err(io("read"))?;
+                let mut bytes = Vec::with_capacity(MAGIC.len() + KEY_LEN);
+                file.take(1024).read_to_end(&mut bytes).map_err(io_error("read"))?;
                 bytes
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let mut bytes = MAGIC.to_vec();
-                bytes.resize(MAGIC.len() + KEY, 0);
+                bytes.resize(MAGIC.len() + KEY_LEN, 0);
                 let filled = bytes.get_mut(MAGIC.len()..).map(|key| random.fill(key));
                 if !matches!(filled, Some(Ok(()))) {
                     return Err(KeystoreError::Random { path });
                 }
-                write_atomic(&path, &bytes, 0o600, Durability::Synced).map_err(io("write"))?;
+                write_atomic(&path, &bytes, 0o600, Durability::Synced).map_err(io_error("write"))?;
                 bytes
             }
-            Err(error) => return Err(io("open")(error)),
+            Err(error) => return Err(io_error("open")(error)),
         };
-        let key = bytes.strip_prefix(MAGIC).filter(|key| key.len() == KEY);
+        let key = bytes.strip_prefix(MAGIC).filter(|key| key.len() == KEY_LEN);
         let key = key.and_then(|key| UnboundKey::new(&AES_256_GCM, key).ok());
-        let key = key.ok_or(KeystoreError::Damaged { path })?;
+        let key = key.ok_or(KeystoreError::Corrupt { path })?;
         Ok(Self { server_id, key: LessSafeKey::new(key), random })
     }
 
@@ -113,19 +113,19 @@ impl Keystore {
     }
 
     /// Encrypts the private part of a root key.
-    pub(super) fn wrap(&self, id: &KeyId, mut plain: Vec<u8>) -> Option<Wrapping> {
+    pub(super) fn wrap(&self, id: &KeyId, mut plaintext: Vec<u8>) -> Option<WrappedRootKey> {
         let mut nonce = [0; NONCE_LEN];
         self.random.fill(&mut nonce).ok()?;
-        self.key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.0), &mut plain).ok()?;
-        Some(Wrapping::new(self.server_id.clone(), nonce.to_vec(), plain))
+        self.key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.0), &mut plaintext).ok()?;
+        Some(WrappedRootKey::new(self.server_id.clone(), nonce.to_vec(), plaintext))
     }
 
     /// Decrypts the private part of a root key; `None` when it was encrypted by another keystore.
-    pub(super) fn open_wrapping(&self, id: &KeyId, wrapping: &Wrapping) -> Option<Vec<u8>> {
+    pub(super) fn unwrap_key(&self, id: &KeyId, wrapping: &WrappedRootKey) -> Option<Vec<u8>> {
         let nonce = Nonce::try_assume_unique_for_key(wrapping.nonce()).ok()?;
         let mut bytes = wrapping.ciphertext().to_vec();
-        let plain = self.key.open_in_place(nonce, Aad::from(id.0), &mut bytes).ok()?.len();
-        bytes.truncate(plain);
+        let plaintext_len = self.key.open_in_place(nonce, Aad::from(id.0), &mut bytes).ok()?.len();
+        bytes.truncate(plaintext_len);
         Some(bytes)
     }
 }
@@ -137,28 +137,31 @@ mod tests {
     const ID: KeyId = KeyId([5; 16]);
 
     #[test]
-    fn a_keystore_opens_what_it_wrapped_and_another_does_not() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let keystore = Keystore::open(here.path(), "a".into()).unwrap();
+    fn only_the_keystore_that_wrapped_a_key_unwraps_it() {
+        let (directory, other_directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let keystore = Keystore::open(directory.path(), "a".into()).unwrap();
         let wrapping = keystore.wrap(&ID, b"secret".to_vec()).unwrap();
-        let again = Keystore::open(here.path(), "a".into()).unwrap();
-        assert_eq!(again.open_wrapping(&ID, &wrapping).as_deref(), Some(&b"secret"[..]));
-        assert_eq!(again.open_wrapping(&KeyId([6; 16]), &wrapping), None, "a wrapping is bound to its key ID");
-        let other = Keystore::open(there.path(), "a".into()).unwrap();
-        assert_eq!(other.open_wrapping(&ID, &wrapping), None);
+        let reopened = Keystore::open(directory.path(), "a".into()).unwrap();
+        assert_eq!(reopened.unwrap_key(&ID, &wrapping).as_deref(), Some(&b"secret"[..]));
+        assert_eq!(reopened.unwrap_key(&KeyId([6; 16]), &wrapping), None, "a wrapping is bound to its key ID");
+        let other = Keystore::open(other_directory.path(), "a".into()).unwrap();
+        assert_eq!(other.unwrap_key(&ID, &wrapping), None);
     }
 
     #[test]
-    fn a_keystore_that_others_may_read_or_that_is_damaged_is_refused() {
+    fn rejects_a_world_readable_or_corrupt_keystore() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         Keystore::open(directory.path(), "a".into()).unwrap();
-        let path = directory.path().join(FILE);
+        let path = directory.path().join(FILE_NAME);
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(Keystore::open(directory.path(), "a".into()), Err(KeystoreError::Open { mode: 0o644, .. })));
+        assert!(matches!(
+            Keystore::open(directory.path(), "a".into()),
+            Err(KeystoreError::InsecureMode { mode: 0o644, .. })
+        ));
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         std::fs::write(&path, b"nomaddK\x01short").unwrap();
-        assert!(matches!(Keystore::open(directory.path(), "a".into()), Err(KeystoreError::Damaged { .. })));
+        assert!(matches!(Keystore::open(directory.path(), "a".into()), Err(KeystoreError::Corrupt { .. })));
     }
 }

@@ -5,7 +5,7 @@ use nomadd_state::{Command, RootKey, RootKeyDelete, RootKeyUpsert};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::{
-    ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, ciphertext_counts, generate, open, with_own_wrapping,
+    ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, ciphertext_counts, generate, unwrap_key, with_local_wrapping,
 };
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
@@ -25,7 +25,7 @@ pub enum Rotation {
 
 /// Generates a new key and makes it the active one.
 pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> EndpointResult<(u64, RootKeyMeta)> {
-    let _lock = server.peers().keyring.lock().await;
+    let _lock = server.peers().keyring_lock.lock().await;
     let key = generate(server)?;
     let meta = key.meta.clone();
     let mut keys = vec![key];
@@ -42,7 +42,7 @@ pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> En
 
 /// Deletes a key that is not active and that no data is encrypted with.
 pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> EndpointResult<u64> {
-    let _lock = server.peers().keyring.lock().await;
+    let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
     let key = state.root_key(id).ok_or_else(|| EndpointError::not_found(format!("root key {id} not found")))?;
     if key.meta.state == ACTIVE {
@@ -53,10 +53,10 @@ pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> EndpointRes
             "root key {id} still encrypts {count} variables, volume secrets or KV entries: run `nomadctl operator root keyring rotate -full`, and delete it when it is inactive"
         )));
     }
-    let holders = super::signing_key::count_signed_allocations(&state, key);
-    if holders > 0 {
+    let signed_count = super::signing_key::count_signed_allocations(&state, key);
+    if signed_count > 0 {
         return Err(EndpointError::bad_request(format!(
-            "root key {id} may have signed the identities of {holders} running allocations: replace those that \
+            "root key {id} may have signed the identities of {signed_count} running allocations: replace those that \
              started before the rotation, then delete it"
         )));
     }
@@ -70,7 +70,7 @@ pub fn export(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ExportedR
     let mut exported = Vec::new();
     for key in state.root_keys() {
         let id = key.meta.key_id;
-        match open(server.keystore(), key) {
+        match unwrap_key(server.keystore(), key) {
             Ok(private) => exported.push(ExportedRootKey {
                 meta: key.meta.clone(),
                 key: Redacted(Bytes(private.encode()?)),
@@ -95,7 +95,7 @@ pub async fn import(server: &Server, _caller: &Caller, exported: Vec<ExportedRoo
             "an import takes 1 to {MAX_IMPORTED_KEYS} root keys, not {count}"
         )));
     }
-    let _lock = server.peers().keyring.lock().await;
+    let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
     let mut keys = Vec::new();
     for ExportedRootKey { meta, key, public_key } in exported {
@@ -104,19 +104,19 @@ pub async fn import(server: &Server, _caller: &Caller, exported: Vec<ExportedRoo
         let private = decode(&key.0.0, &public_key).filter(|_| id.is_some());
         let private = private.ok_or_else(|| invalid("is damaged: use the file as `keyring export` wrote it"))?;
         let key = match state.root_key(id) {
-            Some(known) if known.public_key != public_key => {
+            Some(existing) if existing.public_key != public_key => {
                 return Err(invalid("differs from this cluster's key of that ID"));
             }
-            Some(known) if open(server.keystore(), known).is_ok() => continue,
+            Some(existing) if unwrap_key(server.keystore(), existing).is_ok() => continue,
             Some(_) if !super::cipher::decrypts_stored_data(&state, id, &private) => {
                 return Err(invalid("does not decrypt the data that is stored under its ID"));
             }
-            Some(known) => RootKey::clone(known),
+            Some(existing) => RootKey::clone(existing),
             None => {
                 RootKey { meta: RootKeyMeta { state: INACTIVE.to_owned(), ..meta }, public_key, ..RootKey::default() }
             }
         };
-        keys.push(with_own_wrapping(server, key, &private)?);
+        keys.push(with_local_wrapping(server, key, &private)?);
     }
     upsert(server, keys).await
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use nomadd_model::KeyId;
-use nomadd_state::{Command, Reseal, Resealed, RootKey, State, Table, WatchKey};
+use nomadd_state::{Command, Reseal, ResealEntry, RootKey, State, Table, WatchKey};
 
 use super::cipher::ciphertexts;
-use super::{INACTIVE, Owner, REKEYING, decrypt_bytes, encrypt_bytes, manage, open};
+use super::{INACTIVE, Owner, REKEYING, decrypt_bytes, encrypt_bytes, manage, unwrap_key};
 use crate::error::EndpointResult;
 use crate::server::Server;
 
@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     loop {
-        let keys = pending(&server, &server.state());
+        let keys = keys_to_retire(&server, &server.state());
         if keys.is_empty() {
             watcher.changed().await;
         } else if let Err(error) = rekey(&server, &keys).await {
@@ -30,9 +30,10 @@ pub(crate) async fn run(server: Server) {
 }
 
 /// The keys to retire. One that this server cannot decrypt waits for its import, unless it encrypts nothing.
-fn pending(server: &Server, state: &State) -> BTreeSet<KeyId> {
-    let can_retire =
-        |key: &RootKey| open(server.keystore(), key).is_ok() || !state.root_keys_in_use().contains(&key.meta.key_id);
+fn keys_to_retire(server: &Server, state: &State) -> BTreeSet<KeyId> {
+    let can_retire = |key: &RootKey| {
+        unwrap_key(server.keystore(), key).is_ok() || !state.root_keys_in_use().contains(&key.meta.key_id)
+    };
     state.root_keys().filter(|key| key.meta.state == REKEYING && can_retire(key)).map(|key| key.meta.key_id).collect()
 }
 
@@ -50,7 +51,7 @@ async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> EndpointResult<()> {
             Owner::SigningKey => continue,
         };
         bytes += 1024 + sealed.data.0.len();
-        list.push(Resealed { namespace: namespace.into(), id: id.into(), modify_index, sealed });
+        list.push(ResealEntry { namespace: namespace.into(), id: id.into(), modify_index, sealed });
         if bytes >= BATCH_BYTES {
             server.commit(Command::Reseal(std::mem::take(&mut command))).await?;
             bytes = 0;
@@ -59,7 +60,7 @@ async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> EndpointResult<()> {
     if bytes > 0 {
         server.commit(Command::Reseal(command)).await?;
     }
-    let _lock = server.peers().keyring.lock().await;
+    let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
     let in_use = state.root_keys_in_use();
     let retired =

@@ -8,13 +8,13 @@ use std::time::Duration;
 use nomadd_model::{Bytes, KeyId, NodeId};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{KeyringWrapRequest, KeyringWrapResponse, Method, RpcError, WrappedKey};
-use nomadd_state::{Command, RootKey, RootKeyUpsert, Table, WatchKey, Wrapping};
+use nomadd_state::{Command, RootKey, RootKeyUpsert, Table, WatchKey, WrappedRootKey};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{PrivateKey, open};
+use super::{PrivateKey, unwrap_key};
 use crate::error::{EndpointError, EndpointResult};
 use crate::peers::with_timeout;
 use crate::server::Server;
@@ -26,8 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a request.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn failed(what: &str) -> EndpointError {
-    EndpointError::refused(format!("cannot replicate root keys: {what}"))
+fn replication_error(reason: &str) -> EndpointError {
+    EndpointError::refused(format!("cannot replicate root keys: {reason}"))
 }
 
 /// One side of an ephemeral key agreement.
@@ -39,63 +39,68 @@ struct KeyAgreement {
 impl KeyAgreement {
     fn new() -> EndpointResult<Self> {
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new());
-        let private = private.map_err(|_| failed("the system's random source failed"))?;
-        let public = private.compute_public_key().map_err(|_| failed("key derivation failed"))?.as_ref().to_vec();
+        let private = private.map_err(|_| replication_error("the system's random source failed"))?;
+        let public =
+            private.compute_public_key().map_err(|_| replication_error("key derivation failed"))?.as_ref().to_vec();
         Ok(Self { private, public })
     }
     /// The key that both sides derive; `salt` is the same on both.
-    fn agree(self, theirs: &[u8], salt: &[u8]) -> EndpointResult<LessSafeKey> {
-        let key = agree_ephemeral(self.private, &UnparsedPublicKey::new(&X25519, theirs), |secret| {
+    fn agree(self, peer_public: &[u8], salt: &[u8]) -> EndpointResult<LessSafeKey> {
+        let key = agree_ephemeral(self.private, &UnparsedPublicKey::new(&X25519, peer_public), |secret| {
             let mut bytes = [0; 32];
             let derived = Salt::new(HKDF_SHA256, salt).extract(secret);
             derived.expand(&[PURPOSE], HKDF_SHA256).and_then(|key| key.fill(&mut bytes)).ok()?;
             UnboundKey::new(&AES_256_GCM, &bytes).ok().map(LessSafeKey::new)
         });
-        key.ok().flatten().ok_or_else(|| failed("the peer's public key is invalid"))
+        key.ok().flatten().ok_or_else(|| replication_error("the peer's public key is invalid"))
     }
 }
 
-fn seal(key: &LessSafeKey, id: KeyId, mut plain: Vec<u8>) -> EndpointResult<WrappedKey> {
+fn seal(key: &LessSafeKey, id: KeyId, mut plaintext: Vec<u8>) -> EndpointResult<WrappedKey> {
     let mut nonce = [0; NONCE_LEN];
-    SystemRandom::new().fill(&mut nonce).map_err(|_| failed("the system's random source failed"))?;
-    key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.0), &mut plain)
-        .map_err(|_| failed("encryption failed"))?;
+    SystemRandom::new().fill(&mut nonce).map_err(|_| replication_error("the system's random source failed"))?;
+    key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.0), &mut plaintext)
+        .map_err(|_| replication_error("encryption failed"))?;
     let mut wrapped = nonce.to_vec();
-    wrapped.append(&mut plain);
+    wrapped.append(&mut plaintext);
     Ok(WrappedKey { id, wrapped: Bytes(wrapped) })
 }
 
 fn unseal(key: &LessSafeKey, WrappedKey { id, wrapped }: WrappedKey) -> EndpointResult<(KeyId, Vec<u8>)> {
-    let (nonce, sealed) = wrapped.0.split_at_checked(NONCE_LEN).ok_or_else(|| failed("a key is too short"))?;
-    let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| failed("a key is too short"))?;
+    let (nonce, sealed) =
+        wrapped.0.split_at_checked(NONCE_LEN).ok_or_else(|| replication_error("a key is too short"))?;
+    let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| replication_error("a key is too short"))?;
     let mut sealed = sealed.to_vec();
-    let length = key.open_in_place(nonce, Aad::from(id.0), &mut sealed).map_err(|_| failed("decryption failed"))?.len();
+    let length = key
+        .open_in_place(nonce, Aad::from(id.0), &mut sealed)
+        .map_err(|_| replication_error("decryption failed"))?
+        .len();
     sealed.truncate(length);
     Ok((id, sealed))
 }
 
-fn salt(server: NodeId, theirs: &[u8], ours: &[u8]) -> Vec<u8> {
-    [&server.0, theirs, ours].concat()
+fn salt(server: NodeId, requester_public: &[u8], responder_public: &[u8]) -> Vec<u8> {
+    [&server.0, requester_public, responder_public].concat()
 }
 
 /// Returns encrypted keys or, on the leader, commits the other server's wrappings.
 pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> EndpointResult<KeyringWrapResponse> {
     let KeyringWrapRequest { server: requester, public_key, wrapped } = request;
     if !server.raft().configuration().members.iter().any(|member| member.id.0 == requester) {
-        return Err(failed("the requesting server is not a member of this cluster"));
+        return Err(replication_error("the requesting server is not a member of this cluster"));
     }
     let state = server.state();
     if !wrapped.is_empty() {
         // Serialise these writes, because each replaces the whole list of a key's wrappings.
-        let _guard = server.peers().keyring.lock().await;
+        let _guard = server.peers().keyring_lock.lock().await;
         for WrappedKey { id, wrapped } in wrapped {
             let Some((nonce, ciphertext)) = wrapped.0.split_at_checked(NONCE_LEN) else { continue };
             let state = server.state();
             let Some(key) = state.root_key(id) else { continue };
             let mut key = RootKey::clone(key);
             let owner = nomadd_raft::ServerId(requester).to_string();
-            key.wrappings.retain(|wrapping| *wrapping.server_id() != *owner);
-            key.wrappings.push(Wrapping::new(owner.as_str().into(), nonce.to_vec(), ciphertext.to_vec()));
+            key.wrapped_keys.retain(|wrapping| *wrapping.server_id() != *owner);
+            key.wrapped_keys.push(WrappedRootKey::new(owner.as_str().into(), nonce.to_vec(), ciphertext.to_vec()));
             server.commit(Command::RootKeyUpsert(RootKeyUpsert { key })).await?;
         }
         return Ok(KeyringWrapResponse::default());
@@ -106,9 +111,9 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
     let mut keys = Vec::new();
     for key in state.root_keys() {
         // Skip a key that this server cannot decrypt; `operator root keyring list` reports it.
-        let Ok(PrivateKey { parts }) = open(server.keystore(), key) else { continue };
-        let plain = rmp_serde::to_vec_named(&parts).map_err(|error| failed(&error.to_string()))?;
-        keys.push(seal(&shared_key, key.meta.key_id, plain)?);
+        let Ok(PrivateKey { parts }) = unwrap_key(server.keystore(), key) else { continue };
+        let plaintext = rmp_serde::to_vec_named(&parts).map_err(|error| replication_error(&error.to_string()))?;
+        keys.push(seal(&shared_key, key.meta.key_id, plaintext)?);
     }
     Ok(KeyringWrapResponse { keys, public_key: Bytes(public) })
 }
@@ -116,19 +121,19 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
 /// Requests keys from the other servers, the leader first, whenever this server cannot decrypt one.
 pub(crate) async fn run(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
-    let is_missing = || server.state().root_keys().any(|key| open(server.keystore(), key).is_err());
+    let is_missing = || server.state().root_keys().any(|key| unwrap_key(server.keystore(), key).is_err());
     loop {
         if !is_missing() {
             watcher.changed().await;
             continue;
         }
-        let mut others = server.peer_servers();
-        others.sort_by_key(|other| !other.leader);
-        for other in others {
+        let mut peers = server.peer_servers();
+        peers.sort_by_key(|peer| !peer.leader);
+        for peer in peers {
             if is_missing()
-                && let Err(error) = fetch_keys(&server, &other.address).await
+                && let Err(error) = fetch_keys(&server, &peer.address).await
             {
-                tracing::debug!(%error, server = other.name, "root keys are not replicated yet");
+                tracing::debug!(%error, server = peer.name, "root keys are not replicated yet");
             }
         }
         if is_missing() {
@@ -140,26 +145,26 @@ pub(crate) async fn run(server: Server) {
 }
 
 async fn fetch_keys(server: &Server, address: &str) -> Result<(), RpcError> {
-    let refused = |error: EndpointError| RpcError::Refused(error.message);
-    let (other, local_id) = (server.dial(address)?, server.raft().id().0);
-    let agreement = KeyAgreement::new().map_err(refused)?;
+    let to_refused = |error: EndpointError| RpcError::Refused(error.message);
+    let (connection, local_id) = (server.dial(address)?, server.raft().id().0);
+    let agreement = KeyAgreement::new().map_err(to_refused)?;
     let public = agreement.public.clone();
     let request =
         KeyringWrapRequest { server: local_id, public_key: Bytes(public.clone()), ..KeyringWrapRequest::default() };
-    let rpc = call::<_, KeyringWrapResponse>(&*other, Method::KeyringWrap, &request);
+    let rpc = call::<_, KeyringWrapResponse>(&*connection, Method::KeyringWrap, &request);
     let KeyringWrapResponse { keys, public_key } = with_timeout(RPC_TIMEOUT, rpc).await?;
-    let shared_key = agreement.agree(&public_key.0, &salt(local_id, &public, &public_key.0)).map_err(refused)?;
+    let shared_key = agreement.agree(&public_key.0, &salt(local_id, &public, &public_key.0)).map_err(to_refused)?;
     let mut wrapped = Vec::new();
     for key in keys {
-        let (id, plain) = unseal(&shared_key, key).map_err(refused)?;
+        let (id, plaintext) = unseal(&shared_key, key).map_err(to_refused)?;
         let has_key = {
             let state = server.state();
-            state.root_key(id).is_some_and(|key| open(server.keystore(), key).is_ok())
+            state.root_key(id).is_some_and(|key| unwrap_key(server.keystore(), key).is_ok())
         };
         if has_key {
             continue;
         }
-        if let Some(wrapping) = server.keystore().wrap(&id, plain) {
+        if let Some(wrapping) = server.keystore().wrap(&id, plaintext) {
             let bytes = [wrapping.nonce(), wrapping.ciphertext()].concat();
             wrapped.push(WrappedKey { id, wrapped: Bytes(bytes) });
         }
@@ -169,8 +174,8 @@ async fn fetch_keys(server: &Server, address: &str) -> Result<(), RpcError> {
     }
     let count = wrapped.len();
     let request = KeyringWrapRequest { server: local_id, wrapped, ..KeyringWrapRequest::default() };
-    if server.leads() {
-        serve(server, request).await.map_err(refused)?;
+    if server.is_leader() {
+        serve(server, request).await.map_err(to_refused)?;
     } else {
         let leader = server.leader_connection()?;
         with_timeout(RPC_TIMEOUT, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
@@ -188,11 +193,11 @@ mod tests {
         let (id, server) = (KeyId([4; 16]), NodeId([9; 16]));
         let (requester, leader, outsider) =
             (KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap());
-        let (theirs, ours) = (requester.public.clone(), leader.public.clone());
-        let salt = salt(server, &theirs, &ours);
-        let sealed = seal(&leader.agree(&theirs, &salt).unwrap(), id, b"secret".to_vec()).unwrap();
-        let other = outsider.agree(&ours, &salt).unwrap();
+        let (requester_public, leader_public) = (requester.public.clone(), leader.public.clone());
+        let salt = salt(server, &requester_public, &leader_public);
+        let sealed = seal(&leader.agree(&requester_public, &salt).unwrap(), id, b"secret".to_vec()).unwrap();
+        let other = outsider.agree(&leader_public, &salt).unwrap();
         assert!(unseal(&other, sealed.clone()).is_err());
-        assert_eq!(unseal(&requester.agree(&ours, &salt).unwrap(), sealed).unwrap(), (id, b"secret".to_vec()));
+        assert_eq!(unseal(&requester.agree(&leader_public, &salt).unwrap(), sealed).unwrap(), (id, b"secret".to_vec()));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nomadd_model::KeyId;
 use nomadd_state::{RootKey, State};
 
-use super::{INACTIVE, PrivateKey, active, ciphertext_counts, manage, open, with_own_wrapping};
+use super::{INACTIVE, PrivateKey, active_key, ciphertext_counts, manage, unwrap_key, with_local_wrapping};
 use crate::error::EndpointResult;
 use crate::server::Server;
 
@@ -16,16 +16,17 @@ pub(crate) struct SavedKeys(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
 
 impl SavedKeys {
     pub(crate) fn capture(server: &Server) -> Self {
-        let opened =
-            |key: &Arc<RootKey>| Some((key.meta.key_id, (Arc::clone(key), open(server.keystore(), key).ok()?)));
-        Self(server.state().root_keys().filter_map(opened).collect())
+        let decrypt =
+            |key: &Arc<RootKey>| Some((key.meta.key_id, (Arc::clone(key), unwrap_key(server.keystore(), key).ok()?)));
+        Self(server.state().root_keys().filter_map(decrypt).collect())
     }
 
     /// Checks that all encrypted data of a snapshot would be readable after its restore.
     pub(crate) fn check_restore(&self, server: &Server, restored: &State) -> Result<(), String> {
-        let opens = |id: KeyId| restored.root_key(id).is_some_and(|key| open(server.keystore(), key).is_ok());
+        let can_decrypt =
+            |id: KeyId| restored.root_key(id).is_some_and(|key| unwrap_key(server.keystore(), key).is_ok());
         let mut missing = ciphertext_counts(restored);
-        missing.retain(|id, _| !self.0.contains_key(id) && !opens(*id));
+        missing.retain(|id, _| !self.0.contains_key(id) && !can_decrypt(*id));
         if missing.is_empty() {
             return Ok(());
         }
@@ -40,15 +41,16 @@ impl SavedKeys {
 
 /// Writes the keys from before a restore into the restored state.
 pub(crate) async fn reapply_saved_keys(server: &Server, saved: SavedKeys) -> EndpointResult<()> {
-    let _lock = server.peers().keyring.lock().await;
+    let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
-    let is_usable = |key: &RootKey| saved.0.contains_key(&key.meta.key_id) || open(server.keystore(), key).is_ok();
-    let keeps_active = active(&state).is_some_and(is_usable);
+    let is_usable =
+        |key: &RootKey| saved.0.contains_key(&key.meta.key_id) || unwrap_key(server.keystore(), key).is_ok();
+    let keeps_active = active_key(&state).is_some_and(is_usable);
     let mut keys = Vec::new();
     for (id, (saved_key, private)) in &saved.0 {
         match state.root_key(*id) {
-            Some(restored) if open(server.keystore(), restored).is_ok() => {}
-            Some(restored) => keys.push(with_own_wrapping(server, RootKey::clone(restored), private)?),
+            Some(restored) if unwrap_key(server.keystore(), restored).is_ok() => {}
+            Some(restored) => keys.push(with_local_wrapping(server, RootKey::clone(restored), private)?),
             None => {
                 let mut key = RootKey::clone(saved_key);
                 if keeps_active {

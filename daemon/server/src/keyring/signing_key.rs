@@ -17,23 +17,23 @@ use nomadd_state::{CommandSet, RootKey, State, Table, WatchKey};
 use tokio::sync::Notify;
 
 use super::cipher::{seal, unseal};
-use super::{Owner, active, manage, open};
+use super::{Owner, active_key, manage, unwrap_key};
 use crate::error::{EndpointError, EndpointResult};
 use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// How long a caller waits for the first key; less than the deadline of an RPC.
-const WAIT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records whether a signing key was requested from this server.
 #[derive(Debug, Default)]
-pub(crate) struct Demand {
+pub(crate) struct KeyRequest {
     is_set: AtomicBool,
     wake: Notify,
 }
 
-impl Demand {
+impl KeyRequest {
     pub(crate) fn set(&self) {
         self.is_set.store(true, Ordering::Release);
         self.wake.notify_one();
@@ -41,30 +41,30 @@ impl Demand {
 }
 
 /// The root keys that have a signing key.
-pub(crate) fn all(state: &State) -> impl Iterator<Item = &Arc<RootKey>> {
+pub(crate) fn root_keys(state: &State) -> impl Iterator<Item = &Arc<RootKey>> {
     state.root_keys().filter(|key| !key.rsa_public_key.0.is_empty())
 }
 
 /// The `kid`. The root key's own ID names its Ed25519 key in the JWKS.
-pub(crate) fn id(key: &RootKey) -> String {
+pub(crate) fn key_id(key: &RootKey) -> String {
     format!("{}-rs256", key.meta.key_id)
 }
 
 /// The newest key that this server can decrypt, with its `kid`.
-pub(crate) async fn get(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
+pub(crate) async fn newest(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
     wait_for(server, |state| {
-        let opened = |key: &Arc<RootKey>| {
-            let private = unseal(&open(server.keystore(), key).ok()?, Owner::SigningKey, &key.rsa_private_key.0)?;
-            Some((key.meta.create_index, id(key), private))
+        let decrypt = |key: &Arc<RootKey>| {
+            let private = unseal(&unwrap_key(server.keystore(), key).ok()?, Owner::SigningKey, &key.rsa_private_key.0)?;
+            Some((key.meta.create_index, key_id(key), private))
         };
-        all(state).filter_map(opened).max().map(|(_, id, private)| (id, private))
+        root_keys(state).filter_map(decrypt).max().map(|(_, id, private)| (id, private))
     })
     .await
 }
 
 /// Waits until the cluster has a key.
-pub(crate) async fn wait(server: &Server) -> EndpointResult<()> {
-    wait_for(server, |state| all(state).next().map(drop)).await
+pub(crate) async fn wait_until_ready(server: &Server) -> EndpointResult<()> {
+    wait_for(server, |state| root_keys(state).next().map(drop)).await
 }
 
 async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> EndpointResult<T> {
@@ -74,20 +74,20 @@ async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> End
             if let Some(found) = find(&server.state()) {
                 return Ok(found);
             }
-            demand(server).await?;
+            request_key(server).await?;
             // The leader may change before it has generated the key, so the request is repeated.
             let _elapsed = tokio::time::timeout(RETRY_INTERVAL, watcher.changed()).await;
         }
     };
-    tokio::time::timeout(WAIT, found).await.unwrap_or_else(|_| Err(not_ready("it is still being generated")))
+    tokio::time::timeout(WAIT_TIMEOUT, found).await.unwrap_or_else(|_| Err(not_ready("it is still being generated")))
 }
 
-async fn demand(server: &Server) -> EndpointResult<()> {
+async fn request_key(server: &Server) -> EndpointResult<()> {
     server.await_command_set(CommandSet::SECOND).await;
     if server.state().command_set() < CommandSet::SECOND {
         return Err(not_ready("not all servers are upgraded"));
     }
-    if server.leads() {
+    if server.is_leader() {
         server.signing_key_demand().set();
         return Ok(());
     }
@@ -110,7 +110,7 @@ pub(crate) async fn run(server: Server) {
             }
         } else if server.state().command_set() < CommandSet::SECOND {
             tokio::time::sleep(RETRY_INTERVAL).await;
-        } else if let Err(error) = add(&server).await {
+        } else if let Err(error) = generate(&server).await {
             tracing::warn!(%error, "failed to generate the signing key for workload identities; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -122,19 +122,21 @@ fn is_needed(server: &Server, state: &State) -> bool {
     let is_used = server.signing_key_demand().is_set.load(Ordering::Acquire)
         || !config.oidc_issuer.is_empty()
         || !config.vaults.is_empty()
-        || all(state).next().is_some();
-    is_used && active(state).is_some_and(|key| key.rsa_public_key.0.is_empty() && open(server.keystore(), key).is_ok())
+        || root_keys(state).next().is_some();
+    is_used
+        && active_key(state)
+            .is_some_and(|key| key.rsa_public_key.0.is_empty() && unwrap_key(server.keystore(), key).is_ok())
 }
 
-async fn add(server: &Server) -> EndpointResult<()> {
-    let failed = |error: &dyn std::fmt::Display| EndpointError::refused(error.to_string());
-    let pair = server.runtime().pool.run(signing::generate).await.map_err(|error| failed(&error))?;
-    let pair = pair.map_err(|error| failed(&error))?;
-    let _lock = server.peers().keyring.lock().await;
+async fn generate(server: &Server) -> EndpointResult<()> {
+    let to_error = |error: &dyn std::fmt::Display| EndpointError::refused(error.to_string());
+    let pair = server.runtime().pool.run(signing::generate).await.map_err(|error| to_error(&error))?;
+    let pair = pair.map_err(|error| to_error(&error))?;
+    let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
-    let Some(key) = active(&state).filter(|key| key.rsa_public_key.0.is_empty()) else { return Ok(()) };
-    let root = open(server.keystore(), key).map_err(|reason| failed(&reason))?;
-    let sealed = seal(&root, Owner::SigningKey, pair.private).ok_or_else(|| failed(&"it cannot be encrypted"))?;
+    let Some(key) = active_key(&state).filter(|key| key.rsa_public_key.0.is_empty()) else { return Ok(()) };
+    let root = unwrap_key(server.keystore(), key).map_err(|reason| to_error(&reason))?;
+    let sealed = seal(&root, Owner::SigningKey, pair.private).ok_or_else(|| to_error(&"it cannot be encrypted"))?;
     let key = RootKey { rsa_public_key: Bytes(pair.public), rsa_private_key: Bytes(sealed), ..key.clone() };
     manage::upsert(server, vec![key]).await.map(drop)
 }
@@ -145,11 +147,12 @@ pub(super) fn count_signed_allocations(state: &State, key: &RootKey) -> usize {
     if key.rsa_public_key.0.is_empty() {
         return 0;
     }
-    let newer = all(state).filter(|other| other.meta.create_index > key.meta.create_index);
+    let newer = root_keys(state).filter(|other| other.meta.create_index > key.meta.create_index);
     let replaced_at = newer.map(|other| other.meta.modify_index).min().unwrap_or(u64::MAX);
-    let live =
-        state.allocations().filter(|found| !found.client_status.is_terminal() && found.create_index < replaced_at);
-    live.filter_map(|found| state.job_of(found)?.group(&found.task_group))
+    let live = state
+        .allocations()
+        .filter(|allocation| !allocation.client_status.is_terminal() && allocation.create_index < replaced_at);
+    live.filter_map(|allocation| state.job_for_allocation(allocation)?.group(&allocation.task_group))
         .filter(|group| {
             let is_exposed = |identity: &nomadd_model::spec::WorkloadIdentity| identity.env || identity.file;
             group.tasks.iter().any(|task| !task.identities.is_empty() || task.identity.as_ref().is_some_and(is_exposed))

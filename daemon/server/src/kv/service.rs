@@ -12,11 +12,11 @@ use crate::server::Server;
 
 /// Applies a write on the leader.
 pub(crate) async fn write(server: &Server, request: KvWriteRequest) -> KvWriteResponse {
-    let written = async {
+    let result = async {
         authorize(server, &request.token, &request.write)?;
         super::write(server, request.write).await
     };
-    match written.await {
+    match result.await {
         Ok((index, applied)) => KvWriteResponse { index, applied, error: None },
         Err(error) => KvWriteResponse { error: Some(call_error(error)), ..KvWriteResponse::default() },
     }
@@ -27,8 +27,8 @@ pub(crate) async fn write(server: &Server, request: KvWriteRequest) -> KvWriteRe
 pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::Sender<Vec<u8>>) {
     let key = request.key.clone();
     let key = if request.recurse { DataKey::KvTree { prefix: key } } else { DataKey::Kv { key } };
-    let watcher =
-        server.watch(WatchKey::of_data(&key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)));
+    let watcher = server
+        .watch(WatchKey::for_data_key(&key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)));
     let mut sent = None;
     loop {
         let state = server.state();
@@ -65,7 +65,7 @@ pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::
 
 fn read(server: &Server, state: &State, request: &KvReadRequest) -> EndpointResult<Vec<KvEntry>> {
     let acl = resolve::rules_of_secret(server, state, &request.token)?;
-    if request.recurse && acl.allows_some_kv() {
+    if request.recurse && acl.allows_any_kv() {
         super::list(server, state, &request.key, |key| acl.allows_kv(key, Level::Read))
     } else if acl.allows_kv(&request.key, Level::Read) {
         Ok(Vec::from_iter(super::read(server, state, &request.key)?))

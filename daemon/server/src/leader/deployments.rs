@@ -95,7 +95,7 @@ fn decide(
         let group = deployment.task_groups.get(&allocation.task_group);
         let has_progress_deadline = group.is_some_and(|group| group.progress_deadline.0 > 0);
         let failed = allocation.client_status == ClientStatus::Failed;
-        let can_reschedule = reschedule::eligible(state, allocation, reschedule::failed_at(allocation));
+        let can_reschedule = reschedule::is_eligible(state, allocation, reschedule::failed_at(allocation));
         if !has_progress_deadline || is_system || (failed && !can_reschedule) {
             return (vec![Decision::Fail("Failed due to unhealthy allocations")], newest, None);
         }
@@ -103,7 +103,7 @@ fn decide(
             replace.push(allocation.id);
         }
     }
-    let mut next: Option<Time> = None;
+    let mut next_check: Option<Time> = None;
     let latest_deadline = deployment.task_groups.values().map(|group| group.require_progress_by).max();
     // An evaluation is needed only if more allocations must be placed, or the last one became healthy.
     let (mut needs_placements, mut all_done) = (false, true);
@@ -114,13 +114,13 @@ fn decide(
         waiting_evaluations.into_iter().flatten().flat_map(|found| &found.waiting_groups).collect();
     for (name, group) in &deployment.task_groups {
         let canarying = is_canarying(Some(deployment), name);
-        let wanted = if canarying { group.desired_canaries } else { group.desired_total.max(group.desired_canaries) };
+        let desired = if canarying { group.desired_canaries } else { group.desired_total.max(group.desired_canaries) };
         // Healthy canaries may wait for promotion indefinitely, so a canary's replacement can start long after the
         // deadline.
         let unfinished = if canarying { &unhealthy_groups } else { &pending_groups };
-        let done = group.healthy_allocs >= wanted && !unfinished.contains(name);
+        let done = group.healthy_allocs >= desired && !unfinished.contains(name);
         all_done &= done && !canarying;
-        needs_placements |= live.get(name).is_none_or(|live| *live < wanted);
+        needs_placements |= live.get(name).is_none_or(|live| *live < desired);
         // Apply restarts the deadline of a group when its dependencies hold again.
         if done
             || group.require_progress_by.0 == 0
@@ -130,16 +130,17 @@ fn decide(
         }
         // A group that was already complete has an old deadline, so a replacement there gets the latest deadline of any
         // group.
-        let was_complete = group.healthy_allocs >= wanted;
+        let was_complete = group.healthy_allocs >= desired;
         let deadline = latest_deadline.filter(|_| was_complete).unwrap_or(group.require_progress_by);
         let mut deadline = deadline.max(leader_since.plus(group.progress_deadline));
         if deadline <= now && !unhealthy_groups.contains(name) {
-            deadline = deadline.max(in_contact_since(state, deployment, name, now).plus(group.progress_deadline));
+            deadline =
+                deadline.max(last_connectivity_change(state, deployment, name, now).plus(group.progress_deadline));
         }
         if deadline <= now {
             return (vec![Decision::Fail("Failed due to progress deadline")], newest, None);
         }
-        next = Some(next.map_or(deadline, |next| next.min(deadline)));
+        next_check = Some(next_check.map_or(deadline, |next_check| next_check.min(deadline)));
     }
     let mut decisions = Vec::new();
     if !replace.is_empty() {
@@ -149,7 +150,7 @@ fn decide(
     } else if has_newly_healthy && (needs_placements || all_done) {
         decisions.push(Decision::Evaluate);
     }
-    (decisions, newest, next)
+    (decisions, newest, next_check)
 }
 
 fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
@@ -162,7 +163,7 @@ fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
 
 /// The last time that an allocation of a group disconnected, reconnected or was lost; `now` while one is within its
 /// `lost_after`. The scheduler replaces no others during that time, so it does not count against the progress deadline.
-fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: Time) -> Time {
+fn last_connectivity_change(state: &State, deployment: &Deployment, group: &Text, now: Time) -> Time {
     let allocations = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
     let changes = allocations.filter(|found| found.task_group == *group).filter_map(|found| {
         let changed_at = found.alloc_states.last()?.time;
@@ -178,24 +179,24 @@ fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: T
 struct WatcherState {
     seen: BTreeMap<DeploymentId, SeenIndex>,
     /// When each deployment was last examined, on the monotonic clock.
-    examined: BTreeMap<DeploymentId, Time>,
+    examined_at: BTreeMap<DeploymentId, Time>,
     /// When to examine each deployment next, on the monotonic clock.
-    due: BTreeMap<DeploymentId, Time>,
-    order: BTreeSet<(Time, DeploymentId)>,
+    due_at: BTreeMap<DeploymentId, Time>,
+    due_order: BTreeSet<(Time, DeploymentId)>,
 }
 
 impl WatcherState {
     fn set_due(&mut self, id: DeploymentId, due: Option<Time>) {
-        if let Some(old) = self.due.remove(&id) {
-            self.order.remove(&(old, id));
+        if let Some(old) = self.due_at.remove(&id) {
+            self.due_order.remove(&(old, id));
         }
         if let Some(due) = due {
-            self.due.insert(id, due);
-            self.order.insert((due, id));
+            self.due_at.insert(id, due);
+            self.due_order.insert((due, id));
         }
     }
     fn pop_due(&mut self, now: Time) -> Option<DeploymentId> {
-        let &(due, id) = self.order.first()?;
+        let &(due, id) = self.due_order.first()?;
         if due > now {
             return None;
         }
@@ -218,7 +219,7 @@ pub(super) async fn watch(server: Server) {
                 examine(&server, &mut watcher, leader_since, id).await;
             }
             let now = server.monotonic_now();
-            let wait = watcher.order.first().map_or(Duration::from_secs(3600), |(due, _)| due.since(now));
+            let wait = watcher.due_order.first().map_or(Duration::from_secs(3600), |(due, _)| due.since(now));
             tokio::select! {
                 batch = events.recv() => match batch {
                     Ok(batch) => {
@@ -281,27 +282,27 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
     watcher.set_due(id, None);
     let Some(deployment) = state.deployment(id).filter(|deployment| deployment.status.is_active()) else {
         watcher.seen.remove(&id);
-        watcher.examined.remove(&id);
+        watcher.examined_at.remove(&id);
         return;
     };
-    if let Some(until) =
-        watcher.examined.get(&id).map(|last| last.plus(throttle(deployment))).filter(|until| *until > now)
+    if let Some(not_before) =
+        watcher.examined_at.get(&id).map(|last| last.plus(throttle(deployment))).filter(|not_before| *not_before > now)
     {
-        watcher.set_due(id, Some(until));
+        watcher.set_due(id, Some(not_before));
         return;
     }
-    watcher.examined.insert(id, now);
+    watcher.examined_at.insert(id, now);
     let seen = watcher.seen.get(&id).copied().unwrap_or_default();
     let wall = server.now();
     let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(leader_since.since(now)), wall);
     watcher.set_due(id, next.map(|due| wake_time(server, due)));
-    let evaluated = |decision| {
+    let with_evaluation = |decision| {
         let fails = matches!(decision, Decision::Fail(_));
-        let reverts = fails && auto_revert::is_wanted_by_failed_group(&state, deployment);
-        let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
-        (decision, evaluation_of(server, &state, deployment), rollback)
+        let reverts = fails && auto_revert::failed_group_has_auto_revert(&state, deployment);
+        let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::Disabled };
+        (decision, new_evaluation(server, &state, deployment), rollback)
     };
-    let decisions: Vec<_> = decisions.into_iter().map(evaluated).collect();
+    let decisions: Vec<_> = decisions.into_iter().map(with_evaluation).collect();
     // Holding the snapshot during the commits would keep replaced objects in memory.
     drop(state);
     for (decision, evaluation, rollback) in decisions {
@@ -353,9 +354,9 @@ async fn commit_decision(
 }
 
 /// An evaluation of the job of a deployment.
-pub(crate) fn evaluation_of(server: &Server, state: &State, deployment: &Deployment) -> Option<Evaluation> {
+pub(crate) fn new_evaluation(server: &Server, state: &State, deployment: &Deployment) -> Option<Evaluation> {
     let job = state.job(&deployment.namespace, &deployment.job_id)?;
-    let eval = evaluation::of_job(job, Trigger::DeploymentWatcher, evaluation::id(&server.runtime().seeds));
+    let eval = evaluation::for_job(job, Trigger::DeploymentWatcher, evaluation::new_id(&server.runtime().seeds));
     let priority = if deployment.eval_priority > 0 { deployment.eval_priority } else { eval.priority };
     Some(Evaluation { deployment_id: deployment.id, priority, ..eval })
 }

@@ -22,7 +22,7 @@ use crate::allocations;
 use crate::error::EndpointResult;
 use crate::evaluation;
 use crate::liveness::disconnect_rules;
-use crate::nodes::drain::{Stage, drain_metadata};
+use crate::nodes::drain::{DrainStatus, drain_metadata};
 use crate::reschedule;
 use crate::server::Server;
 
@@ -33,7 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after a drain's deadline CSI plugins stay, so that the volumes of the stopped allocations can be unpublished.
 const UNMOUNT_GRACE: Duration = Duration::from_secs(120);
 /// The maximum number of allocations marked in one log entry.
-const CHUNK: usize = 2048;
+const MAX_MIGRATIONS_PER_ENTRY: usize = 2048;
 
 /// The reason why a drain completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,33 +52,33 @@ pub(crate) struct Decision {
     /// The drains of these nodes then complete.
     pub(crate) completed: Vec<(NodeId, Completion)>,
     /// The next drain deadline.
-    pub(crate) next: Option<Time>,
+    pub(crate) next_deadline: Option<Time>,
 }
 
 /// Decides the next actions for draining nodes. Nodes that were removed or are no longer draining are skipped.
-pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> Decision {
+pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> Decision {
     let mut decision = Decision::default();
     let mut jobs = BTreeSet::new();
-    for node in drained.iter().filter_map(|&id| state.node(id)) {
+    for node in draining.iter().filter_map(|&id| state.node(id)) {
         let Some(strategy) = &node.drain_strategy else { continue };
-        if let Some(ending) = ending(state, node, strategy, now) {
-            let limit = (ending == Completion::Deadline)
+        if let Some(completion) = completion_reason(state, node, strategy, now) {
+            let limit = (completion == Completion::Deadline)
                 .then(|| strategy.force_deadline.max(strategy.started_at).plus(UNMOUNT_GRACE));
             if has_mounted_volumes(state, node) && limit.is_none_or(|limit| now < limit) {
-                let users = unmarked_allocations(state, node, strategy)
-                    .filter(|found| !state.job_of(found).is_some_and(|job| is_plugin(job)));
-                decision.migrate.extend(users.map(|allocation| allocation.id));
+                let workloads = unmarked_allocations(state, node, strategy)
+                    .filter(|found| !state.job_for_allocation(found).is_some_and(|job| is_plugin(job)));
+                decision.migrate.extend(workloads.map(|allocation| allocation.id));
                 let due = limit.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
-                decision.next = decision.next.into_iter().chain(due).min();
+                decision.next_deadline = decision.next_deadline.into_iter().chain(due).min();
                 continue;
             }
             decision.migrate.extend(unmarked_allocations(state, node, strategy).map(|allocation| allocation.id));
-            decision.completed.push((node.id, ending));
+            decision.completed.push((node.id, completion));
             continue;
         }
         if strategy.deadline.0 > 0 {
             let due = strategy.force_deadline;
-            decision.next = Some(decision.next.map_or(due, |next| next.min(due)));
+            decision.next_deadline = Some(decision.next_deadline.map_or(due, |next| next.min(due)));
         }
         let waited_for = state.allocations_by_node(node.id).filter(|allocation| !is_terminal(allocation));
         jobs.extend(waited_for.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)));
@@ -93,7 +93,7 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
 }
 
 /// The reason why a node's drain is complete, if it is.
-fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Option<Completion> {
+fn completion_reason(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Option<Completion> {
     let is_past_deadline = match strategy.deadline.0 {
         0 => false,
         deadline => deadline < 0 || strategy.force_deadline <= now,
@@ -110,8 +110,8 @@ fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Op
 /// Whether an allocation's successor has yet to fetch its ephemeral disk from this node and start. The drain must wait,
 /// because the operator may power the node off afterwards.
 fn awaits_disk_migration(state: &State, allocation: &Allocation) -> bool {
-    let group = reschedule::group_of(state, allocation);
-    let next = |one: &&Allocation| state.allocation(one.next_allocation).map(|next| &**next);
+    let group = reschedule::task_group(state, allocation);
+    let next = |current: &&Allocation| state.allocation(current.next_allocation).map(|next| &**next);
     // Intermediate successors may have ended before they received the disk. One that failed or restarted has it.
     let has_files =
         |successor: &Allocation| successor.has_run() || successor.task_states.values().any(|task| task.restarts > 0);
@@ -123,7 +123,7 @@ fn awaits_disk_migration(state: &State, allocation: &Allocation) -> bool {
 
 /// Whether an allocation stops after all others: system jobs, and CSI plugins that other allocations need.
 fn stops_last(state: &State, allocation: &Allocation) -> bool {
-    state.job_of(allocation).is_some_and(|job| job.kind == JobType::System || is_plugin(job))
+    state.job_for_allocation(allocation).is_some_and(|job| job.kind == JobType::System || is_plugin(job))
 }
 
 fn is_plugin(job: &Job) -> bool {
@@ -134,10 +134,11 @@ fn is_plugin(job: &Job) -> bool {
 fn has_mounted_volumes(state: &State, node: &Node) -> bool {
     let ignores_system_jobs = node.drain_strategy.as_ref().is_some_and(|strategy| strategy.ignore_system_jobs);
     let stays = |id: AllocationId| {
-        let job = state.allocation(id).filter(|found| !is_terminal(found)).and_then(|found| state.job_of(found));
+        let job =
+            state.allocation(id).filter(|found| !is_terminal(found)).and_then(|found| state.job_for_allocation(found));
         job.is_some_and(|job| is_plugin(job) || (ignores_system_jobs && job.kind == JobType::System))
     };
-    let mut claims = state.csi_volumes_on(node.id).flat_map(|volume| &volume.claims);
+    let mut claims = state.csi_volumes_on_node(node.id).flat_map(|volume| &volume.claims);
     node.status == NodeStatus::Ready
         && claims
             .any(|claim| claim.node_id == node.id && claim.state != ClaimPhase::NodeDetached && !stays(claim.alloc_id))
@@ -150,8 +151,8 @@ fn unmarked_allocations<'a>(
     strategy: &'a DrainStrategy,
 ) -> impl Iterator<Item = &'a Allocation> {
     state.allocations_by_node(node.id).map(AsRef::as_ref).filter(move |allocation| {
-        let ignored =
-            strategy.ignore_system_jobs && state.job_of(allocation).is_some_and(|job| job.kind == JobType::System);
+        let ignored = strategy.ignore_system_jobs
+            && state.job_for_allocation(allocation).is_some_and(|job| job.kind == JobType::System);
         !ignored && !is_terminal(allocation) && !is_marked(allocation)
     })
 }
@@ -160,7 +161,7 @@ fn unmarked_allocations<'a>(
 /// a slow scheduler cannot cause the limit to be exceeded. Nothing is selected during an active rollout: a newly
 /// healthy allocation would let the rollout and the drain proceed together, and exceed the limit.
 fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<AllocationId>) {
-    let Some(block) = &group.migrate else { return };
+    let Some(strategy) = &group.migrate else { return };
     let is_rolling_out = has_active_rollout(state, job, group);
     let (mut healthy, mut candidates) = (0_i64, Vec::new());
     for allocation in state.allocations_by_job(&job.namespace, &job.id) {
@@ -179,19 +180,19 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
         let is_connected = allocation.client_status != ClientStatus::Unknown && !is_restarting;
         let has_no_lost_after = || disconnect_rules(state, allocation).lost_after.is_none();
         let host = state.node(allocation.node_id);
-        let is_drained = host.is_some_and(|node| node.drain_strategy.is_some());
+        let is_draining = host.is_some_and(|node| node.drain_strategy.is_some());
         // As in rollouts, an allocation on a host that is shutting down counts as unavailable.
         let is_host_stopping = host.is_some_and(|node| node.status == NodeStatus::Initializing);
         healthy +=
-            i64::from(has_health_status && (is_drained || !is_host_stopping && (is_connected || has_no_lost_after())));
-        if is_drained {
+            i64::from(has_health_status && (is_draining || !is_host_stopping && (is_connected || has_no_lost_after())));
+        if is_draining {
             candidates.push((has_health_status && is_connected, allocation.id));
-        } else if is_rolling_out && is_counted && !allocation.is_of(job) {
+        } else if is_rolling_out && is_counted && !allocation.belongs_to_job_version(job) {
             return;
         }
     }
     candidates.sort_unstable();
-    let budget = healthy.saturating_sub(group.count.saturating_sub(block.max_parallel));
+    let budget = healthy.saturating_sub(group.count.saturating_sub(strategy.max_parallel));
     let budget = usize::try_from(budget).unwrap_or_default();
     migrate.extend(candidates.into_iter().take(budget).map(|(_, id)| id));
 }
@@ -209,7 +210,10 @@ fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
         let awaits_dependency = || {
             state.waiting_evaluations(&job.namespace, &job.id).any(|found| found.waiting_groups.contains(&group.name))
         };
-        found.is_of(job) && is_progressing && !awaits_dependency() && found.status == DeploymentStatus::Running
+        found.belongs_to_job_version(job)
+            && is_progressing
+            && !awaits_dependency()
+            && found.status == DeploymentStatus::Running
     })
 }
 
@@ -220,15 +224,15 @@ fn is_marked(allocation: &Allocation) -> bool {
 /// The state of the drainer loop.
 #[derive(Debug, Default)]
 struct DrainerState {
-    drained: BTreeSet<NodeId>,
+    draining: BTreeSet<NodeId>,
     /// The time of the next pass, on the monotonic clock.
     due: Option<Time>,
 }
 
 impl DrainerState {
     fn new(state: &State, now: Time) -> Self {
-        let drained = state.nodes().filter(|node| node.drain_strategy.is_some()).map(|node| node.id).collect();
-        Self { drained, due: Some(now) }
+        let draining = state.nodes().filter(|node| node.drain_strategy.is_some()).map(|node| node.id).collect();
+        Self { draining, due: Some(now) }
     }
 
     fn schedule(&mut self, time: Time) {
@@ -240,21 +244,21 @@ impl DrainerState {
             match &event.subject {
                 Subject::Node(id) => {
                     if state.node(*id).is_some_and(|node| node.drain_strategy.is_some()) {
-                        self.drained.insert(*id);
+                        self.draining.insert(*id);
                         self.schedule(now);
                     } else {
-                        self.drained.remove(id);
+                        self.draining.remove(id);
                     }
                 }
                 Subject::DeletedNode(node) => {
-                    self.drained.remove(&node.id);
+                    self.draining.remove(&node.id);
                 }
                 Subject::Allocation(_)
                 | Subject::Deployment(_)
                 | Subject::Job(_)
                 | Subject::DeletedJob(_)
                 | Subject::CsiVolume(_)
-                    if !self.drained.is_empty() =>
+                    if !self.draining.is_empty() =>
                 {
                     self.schedule(now.plus(DEBOUNCE));
                 }
@@ -272,7 +276,7 @@ pub(super) async fn watch(server: Server) {
         let mut drainer = DrainerState::new(&server.state(), server.monotonic_now());
         loop {
             if drainer.due.is_some_and(|due| due <= server.monotonic_now()) {
-                drainer.due = examine(&server, &drainer.drained).await;
+                drainer.due = examine(&server, &drainer.draining).await;
             }
             let wait = drainer.due.map_or(Duration::from_secs(3600), |due| due.since(server.monotonic_now()));
             tokio::select! {
@@ -294,13 +298,13 @@ pub(super) async fn watch(server: Server) {
 }
 
 /// Runs one pass, and returns the time of the next on the monotonic clock.
-async fn examine(server: &Server, drained: &BTreeSet<NodeId>) -> Option<Time> {
-    if drained.is_empty() {
+async fn examine(server: &Server, draining: &BTreeSet<NodeId>) -> Option<Time> {
+    if draining.is_empty() {
         return None;
     }
     let (state, now) = (server.state(), server.now());
-    let decision = decide(&state, drained, now);
-    let next = decision.next.unwrap_or(now.plus(MAX_SLEEP));
+    let decision = decide(&state, draining, now);
+    let next = decision.next_deadline.unwrap_or(now.plus(MAX_SLEEP));
     match commit_decision(server, &state, decision, now).await {
         Ok(()) => Some(wake_time(server, next)),
         Err(error) => {
@@ -311,14 +315,14 @@ async fn examine(server: &Server, drained: &BTreeSet<NodeId>) -> Option<Time> {
 }
 
 async fn commit_decision(server: &Server, state: &State, decision: Decision, now: Time) -> EndpointResult<()> {
-    let Decision { migrate, completed, next: _ } = decision;
+    let Decision { migrate, completed, next_deadline: _ } = decision;
     let marked: Vec<_> = migrate.into_iter().collect();
-    for chunk in marked.chunks(CHUNK) {
+    for chunk in marked.chunks(MAX_MIGRATIONS_PER_ENTRY) {
         server.commit(Command::AllocationDesiredTransition(migration_command(server, state, chunk))).await?;
     }
-    for (id, ending) in completed {
+    for (id, completion) in completed {
         let Some(node) = state.node(id) else { continue };
-        let details = (ending == Completion::Deadline).then(|| ("deadline_reached".to_owned(), "true".to_owned()));
+        let details = (completion == Completion::Deadline).then(|| ("deadline_reached".to_owned(), "true".to_owned()));
         let event = NodeEvent {
             message: "Node drain complete".to_owned(),
             subsystem: "Drain".to_owned(),
@@ -328,14 +332,14 @@ async fn commit_decision(server: &Server, state: &State, decision: Decision, now
         };
         let set = NodeDrainSet {
             id,
-            of: node.drain_strategy.clone(),
-            last_drain: Some(drain_metadata(node, None, Stage::Complete, now)),
+            expected_strategy: node.drain_strategy.clone(),
+            last_drain: Some(drain_metadata(node, None, DrainStatus::Complete, now)),
             event: Some(event),
             ..NodeDrainSet::default()
         };
         let refused = server.raft().propose(Command::NodeDrain(set)).await?.response.refused().cloned();
         match refused {
-            None => tracing::info!(node = %id, name = %node.name, ?ending, "node drain complete"),
+            None => tracing::info!(node = %id, name = %node.name, ?completion, "node drain complete"),
             // The drain was changed or the node was removed meanwhile, so the next pass decides again.
             Some(reason) => tracing::debug!(node = %id, %reason, "a drain changed before its completion was committed"),
         }
@@ -355,8 +359,9 @@ fn migration_command(server: &Server, state: &State, ids: &[AllocationId]) -> Al
     for allocation in ids.iter().filter_map(|&id| state.allocation(id)) {
         let key = JobKey::new(&allocation.namespace, &allocation.job_id);
         if let Some(job) = state.job(&key.namespace, &key.id) {
-            let make = || evaluation::of_job(job, Trigger::NodeDrain, evaluation::id(&server.runtime().seeds));
-            evaluations.entry(key).or_insert_with(make);
+            let new_evaluation =
+                || evaluation::for_job(job, Trigger::NodeDrain, evaluation::new_id(&server.runtime().seeds));
+            evaluations.entry(key).or_insert_with(new_evaluation);
         }
     }
     AllocationDesiredTransitions {

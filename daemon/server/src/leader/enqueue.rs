@@ -9,7 +9,7 @@ use nomadd_model::{Eligibility, EvaluationStatus, Node, NodeId, NodeStatus, Text
 use nomadd_state::{Event, EventKind, Payload, State, Subject, Table};
 use tokio::sync::broadcast;
 
-use crate::queue::Paused;
+use crate::queue::BrokerState;
 use crate::server::Server;
 
 /// Fills the queue from the state, then follows the events. Never returns.
@@ -22,7 +22,7 @@ pub(super) async fn watch(server: Server) {
             Ok(batch) => apply_events(&server, batch.index, &batch.events),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::debug!(missed, "rescanning all open evaluations and nodes");
-                catch_up(&server);
+                rescan(&server);
             }
             Err(broadcast::error::RecvError::Closed) => return,
         }
@@ -31,13 +31,13 @@ pub(super) async fn watch(server: Server) {
 
 /// Enqueues all open evaluations. Those already in the queue stay as they are, in particular those in flight. A stale one
 /// is detected by the worker that gets it.
-fn catch_up(server: &Server) {
+fn rescan(server: &Server) {
     let state = server.state();
     unblock_all(server, &state);
     state
         .evaluations()
-        .filter(|found| is_open(found.status))
-        .for_each(|found| server.queue().enqueue(Arc::clone(found)));
+        .filter(|evaluation| is_open(evaluation.status))
+        .for_each(|evaluation| server.queue().enqueue(Arc::clone(evaluation)));
 }
 
 fn is_open(status: EvaluationStatus) -> bool {
@@ -47,9 +47,10 @@ fn is_open(status: EvaluationStatus) -> bool {
 /// Fills the queue with the open evaluations of the state.
 pub(super) fn restore(server: &Server) {
     let state = server.state();
-    let paused = if state.scheduler_configuration().pause_eval_broker { Paused::Yes } else { Paused::No };
+    let paused =
+        if state.scheduler_configuration().pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
     server.queue().restore(
-        state.evaluations().filter(|found| is_open(found.status)),
+        state.evaluations().filter(|evaluation| is_open(evaluation.status)),
         &schedulable_nodes(&state),
         paused,
     );

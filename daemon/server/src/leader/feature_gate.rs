@@ -24,7 +24,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn upgrade_command_set(server: Server) {
     let mut replaced = server.watch_state_replaced();
     loop {
-        let local_set = server.raft().commands();
+        let local_set = server.raft().command_set();
         if server.state().command_set() >= local_set {
             server.set_outdated_servers(Vec::new());
             // Only a restore can lower the set, because the snapshot may come from an older release.
@@ -41,7 +41,7 @@ pub(super) async fn upgrade_command_set(server: Server) {
 
 /// Raises the set if every server can apply this server's; returns whether the cluster uses it now.
 pub(super) async fn try_upgrade_command_set(server: &Server) -> bool {
-    let local_set = server.raft().commands();
+    let local_set = server.raft().command_set();
     if server.state().command_set() >= local_set {
         return true;
     }
@@ -51,22 +51,22 @@ pub(super) async fn try_upgrade_command_set(server: &Server) -> bool {
     if !all_upgraded {
         return false;
     }
-    let raised = server.raft().propose(Command::CommandSetRaise(CommandSetRaise { set: local_set.number() })).await;
-    match &raised {
+    let result = server.raft().propose(Command::CommandSetRaise(CommandSetRaise { set: local_set.number() })).await;
+    match &result {
         Ok(_) => tracing::info!(set = %local_set, "all servers support this Raft command set; enabled it"),
         Err(error) => tracing::warn!(%error, "failed to enable the newer Raft command set; retrying"),
     }
-    raised.is_ok()
+    result.is_ok()
 }
 
 /// Describes each server that cannot apply a command set.
 async fn outdated_servers(server: &Server, set: CommandSet) -> Vec<String> {
     let mut outdated = Vec::new();
-    for other in server.peer_servers() {
-        match supported_command_set(server, &other.address).await {
+    for peer in server.peer_servers() {
+        match supported_command_set(server, &peer.address).await {
             Ok(supported) if supported >= set => {}
-            Ok(supported) => outdated.push(format!("{} supports command sets up to {supported}", other.name)),
-            Err(error) => outdated.push(format!("{} does not respond: {error}", other.name)),
+            Ok(supported) => outdated.push(format!("{} supports command sets up to {supported}", peer.name)),
+            Err(error) => outdated.push(format!("{} does not respond: {error}", peer.name)),
         }
     }
     // A down server that Autopilot removed may return with its old release.
@@ -89,5 +89,5 @@ async fn supported_command_set(server: &Server, address: &str) -> Result<Command
     let request = ServerHelloRequest { id: server.raft().id().0, region, bootstrap: false };
     let response: ServerHelloResponse =
         with_timeout(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await?;
-    Ok(CommandSet::of(response.commands))
+    Ok(CommandSet::from_number(response.command_set))
 }

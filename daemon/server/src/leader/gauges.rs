@@ -9,15 +9,15 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Sets the gauges at each interval. Never returns.
 pub(super) async fn emit(server: Server) {
     loop {
-        set(&server);
+        update_gauges(&server);
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
 /// Sets all leader-only gauges.
-pub(super) fn set(server: &Server) {
+pub(super) fn update_gauges(server: &Server) {
     let stats = server.queue().stats();
-    let active_heartbeats = server.liveness().active();
+    let active_heartbeats = server.liveness().active_count();
     for (name, value) in [
         ("nomad.nomad.broker.total_ready", stats.broker.ready),
         ("nomad.nomad.broker.total_unacked", stats.broker.in_flight),

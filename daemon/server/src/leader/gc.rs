@@ -16,7 +16,7 @@ use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// The maximum number of objects deleted in one log entry.
-const CHUNK: usize = 2048;
+const MAX_DELETES_PER_ENTRY: usize = 2048;
 
 /// For each kind of object, the time before which it must have last changed to be collected.
 #[derive(Clone, Copy, Debug)]
@@ -39,19 +39,19 @@ pub(crate) enum AgePolicy {
 }
 
 impl Cutoffs {
-    fn new(config: &GcConfig, ages: AgePolicy, now: Time) -> Self {
-        let before = |age: Duration| match ages {
+    fn new(config: &GcConfig, age_policy: AgePolicy, now: Time) -> Self {
+        let cutoff = |age: Duration| match age_policy {
             AgePolicy::Configured => Time(now.0.saturating_sub(age.0)),
             // This includes objects whose timestamps come from a clock that was ahead.
             AgePolicy::Any => Time(i64::MAX),
         };
         Self {
             now,
-            evaluations: before(config.evaluation_age),
-            batch_evaluations: before(config.batch_evaluation_age),
-            jobs: before(config.job_age),
-            deployments: before(config.deployment_age),
-            nodes: before(config.node_age),
+            evaluations: cutoff(config.evaluation_age),
+            batch_evaluations: cutoff(config.batch_evaluation_age),
+            jobs: cutoff(config.job_age),
+            deployments: cutoff(config.deployment_age),
+            nodes: cutoff(config.node_age),
         }
     }
 }
@@ -65,59 +65,65 @@ pub(super) async fn run_periodically(server: Server) {
         tokio::time::sleep(wait.to_std()).await;
         jobs_due = Duration(jobs_due.0 - wait.0);
         others_due = Duration(others_due.0 - wait.0);
-        let (jobs, others) = (jobs_due.0 <= 0, others_due.0 <= 0);
-        if jobs {
+        let (collect_jobs, collect_others) = (jobs_due.0 <= 0, others_due.0 <= 0);
+        if collect_jobs {
             jobs_due = config.job_interval;
         }
-        if others {
+        if collect_others {
             others_due = config.interval;
         }
-        if let Err(error) = collect_some(&server, AgePolicy::Configured, jobs, others).await {
+        if let Err(error) = collect_selected(&server, AgePolicy::Configured, collect_jobs, collect_others).await {
             tracing::warn!(%error, "garbage collection failed; retrying at the next interval");
         }
     }
 }
 
 /// Collects everything once.
-pub(crate) async fn collect(server: &Server, ages: AgePolicy) -> EndpointResult<()> {
-    collect_some(server, ages, true, true).await
+pub(crate) async fn collect(server: &Server, age_policy: AgePolicy) -> EndpointResult<()> {
+    collect_selected(server, age_policy, true, true).await
 }
 
-async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, others: bool) -> EndpointResult<()> {
-    let cutoffs = Cutoffs::new(&server.config().gc, ages, server.runtime().clock.now());
+async fn collect_selected(
+    server: &Server,
+    age_policy: AgePolicy,
+    collect_jobs: bool,
+    collect_others: bool,
+) -> EndpointResult<()> {
+    let cutoffs = Cutoffs::new(&server.config().gc, age_policy, server.runtime().clock.now());
     type Find = fn(&State, &Cutoffs) -> Vec<Command>;
     type Recheck = fn(&State, Command) -> Command;
     let no_recheck: Recheck = |_, command| command;
     // Jobs come first, because their evaluations are deleted with them. Nodes come last, because they must be empty.
     let steps: [(bool, Find, Recheck); 4] = [
-        (jobs, jobs::find, jobs::retain_deleted_jobs),
-        (others, evaluations::find, no_recheck),
-        (others, deployments::find, no_recheck),
-        (others, nodes::find, no_recheck),
+        (collect_jobs, jobs::find, jobs::retain_deleted_jobs),
+        (collect_others, evaluations::find, no_recheck),
+        (collect_others, deployments::find, no_recheck),
+        (collect_others, nodes::find, no_recheck),
     ];
-    for (_, find, recheck) in steps.into_iter().filter(|(wanted, ..)| *wanted) {
+    for (_, find, recheck) in steps.into_iter().filter(|(is_selected, ..)| *is_selected) {
         let state = server.state();
         let found = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
         for command in found.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
-            let before = server.state();
-            let command = recheck(&before, command);
+            let state_before = server.state();
+            let command = recheck(&state_before, command);
             let nodes: Vec<_> = match &command {
                 Command::NodeDeregister(removal) => {
-                    removal.ids.iter().filter_map(|id| before.node(*id).cloned()).collect()
+                    removal.ids.iter().filter_map(|id| state_before.node(*id).cloned()).collect()
                 }
                 _ => Vec::new(),
             };
-            drop(before);
+            drop(state_before);
             server.commit(command).await?;
             for node in nodes.iter().filter(|node| server.state().node(node.id).is_none()) {
                 crate::nodes::log::removed(node, "garbage collected");
             }
         }
     }
-    if others {
-        let age = if ages == AgePolicy::Any { 0 } else { server.config().acl.token_gc_age.0 };
-        let (cutoff, is_authoritative) = (Time(cutoffs.now.0.saturating_sub(age)), acl::upstream(server).is_none());
-        for command in acl::expiry::find(&server.state(), cutoff, cutoffs.now, is_authoritative) {
+    if collect_others {
+        let age = if age_policy == AgePolicy::Any { 0 } else { server.config().acl.token_gc_age.0 };
+        let (cutoff, is_authoritative) =
+            (Time(cutoffs.now.0.saturating_sub(age)), acl::upstream_region(server).is_none());
+        for command in acl::expiry::expired_deletions(&server.state(), cutoff, cutoffs.now, is_authoritative) {
             server.commit(command).await?;
         }
     }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use nomadd_model::{Duration, Node, NodeEvent, NodeId, NodeStatus, Time};
 use nomadd_raft::PeerHealth;
-use nomadd_rpc::NodeSilentRequest;
+use nomadd_rpc::NodeUnresponsiveRequest;
 use nomadd_runtime::TaskKind;
 use nomadd_state::{Command, NodeStatusSet, State};
 
 use crate::evaluation;
-use crate::liveness::{self, Contact, HEARTBEAT_MISSED, status_of_silent};
+use crate::liveness::{self, HEARTBEAT_MISSED, PeerContact, unresponsive_status};
 use crate::nodes::{self, keepalive, probe, registration};
 use crate::peers::CONTACT_TIMEOUT;
 use crate::server::Server;
@@ -34,17 +34,17 @@ const LOST_SERVER_INTERVAL: Duration = Duration::from_secs(5);
 /// Detects unresponsive nodes. Never returns.
 pub(super) async fn watch(server: Server) {
     server.restore_liveness();
-    let mut lost = LostServers::default();
+    let mut lost_servers = LostServers::default();
     loop {
         let now = server.monotonic_now();
-        let contact = lost.check(&server, now);
+        let contact = lost_servers.check(&server, now);
         for id in step(&server, contact, now) {
             if let Err(error) = mark_unresponsive(&server, id).await {
                 tracing::warn!(node = %id, %error, "failed to update the status of an unresponsive node; retrying");
                 server.liveness().extend_deadline(id, server.config().heartbeats.grace, server.monotonic_now());
             }
         }
-        wait(&server).await;
+        sleep_until_next_deadline(&server).await;
     }
 }
 
@@ -63,15 +63,15 @@ pub(super) async fn evaluate_down_nodes(server: Server) {
 }
 
 /// Sleeps until the next deadline. If this process was stalled, all deadlines are extended by that time.
-async fn wait(server: &Server) {
-    let before = server.monotonic_now();
-    let wait = {
+async fn sleep_until_next_deadline(server: &Server) {
+    let started = server.monotonic_now();
+    let sleep_time = {
         let mut liveness = server.liveness();
         let max_sleep = if liveness.suspects().is_empty() { MAX_SLEEP } else { SUSPECT_POLL_INTERVAL };
-        liveness.next_due().map_or(max_sleep, |due| due.since(before)).clamp(Duration::from_millis(1), max_sleep)
+        liveness.next_deadline().map_or(max_sleep, |due| due.since(started)).clamp(Duration::from_millis(1), max_sleep)
     };
-    let _either = tokio::time::timeout(wait.to_std(), server.liveness_wake().notified()).await;
-    let overslept = Duration(server.monotonic_now().since(before).0.saturating_sub(wait.0));
+    let _timeout_or_wakeup = tokio::time::timeout(sleep_time.to_std(), server.liveness_wake().notified()).await;
+    let overslept = Duration(server.monotonic_now().since(started).0.saturating_sub(sleep_time.0));
     if overslept > STALL_THRESHOLD {
         tracing::warn!(by = %overslept, "this server was stalled; extending heartbeat deadlines by the same time");
         server.liveness().postpone_deadlines(overslept);
@@ -79,7 +79,7 @@ async fn wait(server: &Server) {
 }
 
 /// Starts the probes that are due, and returns the nodes to mark down.
-fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
+fn step(server: &Server, contact: PeerContact, now: Time) -> Vec<NodeId> {
     let state = server.state();
     let heartbeats = &server.config().heartbeats;
     let mut liveness = server.liveness();
@@ -90,7 +90,7 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     if suspects.is_empty() {
         return Vec::new();
     }
-    let due_probes = suspects.due_probes(MAX_CONCURRENT_PROBES, now);
+    let due_probes = suspects.start_due_probes(MAX_CONCURRENT_PROBES, now);
     // Down nodes stay in the state for a day, so only those that went down recently are counted.
     let recent_cutoff = server.now().unix_nanos() / 1_000_000_000 - 60;
     let is_counted = |node: &&Arc<Node>| node.status != NodeStatus::Down || node.status_updated_at >= recent_cutoff;
@@ -101,7 +101,7 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     drop(liveness);
     for id in due_probes {
         let task_server = server.clone();
-        server.leader_tasks().spawn(TaskKind::LeaderDuty, async move {
+        server.leader_tasks().spawn(TaskKind::LeaderLoop, async move {
             let server = task_server;
             let verdict = probe::probe_node(&server, id).await;
             let (state, now) = (server.state(), server.now());
@@ -126,21 +126,23 @@ struct LostServers {
 
 impl LostServers {
     /// Counts the servers that the leader has contact with, and marks nodes on the hosts of the others as suspect.
-    fn check(&mut self, server: &Server, now: Time) -> Contact {
+    fn check(&mut self, server: &Server, now: Time) -> PeerContact {
         let local_id = server.raft().id();
-        let health = server.raft().health();
-        let others: Vec<_> = health.into_iter().filter(|peer| peer.id != local_id && peer.voter).collect();
-        record_last_contact(&others);
-        let missing = others.iter().filter(|peer| peer.last_contact.is_none_or(|span| span >= CONTACT_TIMEOUT));
+        let health = server.raft().peer_health();
+        let other_voters: Vec<_> = health.into_iter().filter(|peer| peer.id != local_id && peer.voter).collect();
+        record_last_contact(&other_voters);
+        let missing =
+            other_voters.iter().filter(|peer| peer.last_contact.is_none_or(|elapsed| elapsed >= CONTACT_TIMEOUT));
         let missing: Vec<String> = missing.map(|peer| host(&peer.server.address).to_owned()).collect();
-        let contact = Contact { others: others.len(), in_contact: others.len() - missing.len() };
+        let contact = PeerContact { other_voters: other_voters.len(), in_contact: other_voters.len() - missing.len() };
         self.hosts.retain(|host, _| missing.contains(host));
         for host in missing {
             self.hosts.entry(host).or_insert((now, None));
         }
         for (lost_host, (since, last_reported)) in &mut self.hosts {
             // A new leader has no contact with any server at first.
-            let due = last_reported.map_or_else(|| since.plus(LOST_SERVER_DELAY), |at| at.plus(LOST_SERVER_INTERVAL));
+            let due = last_reported
+                .map_or_else(|| since.plus(LOST_SERVER_DELAY), |reported_at| reported_at.plus(LOST_SERVER_INTERVAL));
             if due > now {
                 continue;
             }
@@ -150,7 +152,7 @@ impl LostServers {
                 |node: &&Arc<Node>| host(&node.http_addr) == lost_host && node.modify_index > grace_index;
             for node in server.state().nodes().filter(is_on_lost_host) {
                 let closed = false;
-                let request = NodeSilentRequest { node_id: node.id, last_heard: *since, closed };
+                let request = NodeUnresponsiveRequest { node_id: node.id, last_contact: *since, closed };
                 keepalive::mark_suspect(server, &request);
             }
         }
@@ -188,7 +190,7 @@ async fn mark_unresponsive(server: &Server, id: NodeId) -> crate::error::Endpoin
 /// Commits the new status of an unresponsive node.
 async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error::EndpointResult<()> {
     let (id, now) = (node.id, server.now());
-    let status = status_of_silent(state, id, now);
+    let status = unresponsive_status(state, id, now);
     let grace = server.config().heartbeats.grace;
     if status == node.status {
         // Still disconnected: check again later, when the `lost_after` of its allocations may have expired.
@@ -203,11 +205,11 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
         details,
         create_index: 0,
     };
-    let change = |evaluations| {
+    let build_command = |evaluations| {
         let (description, event) = ("heartbeat missed".into(), Some(event));
         Command::NodeStatus(NodeStatusSet { id, status, description, event, evaluations })
     };
-    nodes::write(server, Some(node), change).await?;
+    nodes::commit_node_change(server, Some(node), build_command).await?;
     tracing::warn!(node = %id, name = %node.name, "node missed its heartbeats and is marked {status}");
     if server.liveness().has_deadline(id) {
         // A heartbeat arrived during the commit, and the next one may be minutes away.
@@ -265,20 +267,20 @@ mod tests {
             voter: true,
             leader: false,
             last_contact,
-            matched: 0,
+            match_index: 0,
             lag: 0,
         };
-        let times = Timings::default();
+        let timings = Timings::default();
         let peers = [peer(Some(std::time::Duration::from_millis(250))), peer(None)];
-        metrics::with_local_recorder(&times, || record_last_contact(&peers));
-        assert_eq!(*times.0.lock().unwrap(), [("nomad.raft.leader.lastContact".to_owned(), 250.0)]);
+        metrics::with_local_recorder(&timings, || record_last_contact(&peers));
+        assert_eq!(*timings.0.lock().unwrap(), [("nomad.raft.leader.lastContact".to_owned(), 250.0)]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_time_to_mark_a_node_down_is_recorded() {
-        let times = Timings::default();
-        let _recorder = metrics::set_default_local_recorder(&times);
-        let (_directory, server) = testing::open(|_, _| ()).await;
+        let timings = Timings::default();
+        let _recorder = metrics::set_default_local_recorder(&timings);
+        let (_directory, server) = testing::open_server(|_, _| ()).await;
         // A new leader sets a failover deadline for every existing node.
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         let id = NodeId([1; 16]);
@@ -286,6 +288,6 @@ mod tests {
         server.commit(Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() })).await.unwrap();
         mark_unresponsive(&server, id).await.unwrap();
         assert_eq!(server.state().node(id).unwrap().status, NodeStatus::Down);
-        assert!(times.0.lock().unwrap().iter().any(|(name, _)| name == "nomad.nomad.heartbeat.invalidate"));
+        assert!(timings.0.lock().unwrap().iter().any(|(name, _)| name == "nomad.nomad.heartbeat.invalidate"));
     }
 }

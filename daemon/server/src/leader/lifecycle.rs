@@ -25,13 +25,13 @@ const CONFLICT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn follow_leadership(server: Server) {
     let mut leadership = server.raft().leadership();
     loop {
-        while !leadership.borrow_and_update().leading {
+        while !leadership.borrow_and_update().is_leader {
             if leadership.changed().await.is_err() {
                 return;
             }
         }
         let leader_tasks = establish(&server).await;
-        while leadership.borrow_and_update().leading {
+        while leadership.borrow_and_update().is_leader {
             if leadership.changed().await.is_err() {
                 break;
             }
@@ -47,15 +47,15 @@ async fn revoke(server: &Server, leader_tasks: &Tasks) {
     server.queue().clear();
     server.liveness().clear();
     // A gauge keeps its last value, so this server would keep reporting the queue lengths that it had as leader.
-    gauges::set(server);
+    gauges::update_gauges(server);
 }
 
 async fn establish(server: &Server) -> Tasks {
     let leader_tasks = server.new_leader_tasks();
-    server.record_leader();
-    server.update_single_server_mode();
+    server.record_leader_seen();
+    server.update_cluster_mode();
     while let Err(error) = initialize_cluster(server).await {
-        if !server.is_leading() {
+        if !server.is_leader_or_transferring() {
             return leader_tasks;
         }
         tracing::warn!(%error, "failed to initialize the cluster state; retrying");
@@ -65,7 +65,7 @@ async fn establish(server: &Server) -> Tasks {
     let loops = Loops { server, tasks: &leader_tasks };
     loops.start("evaluation-enqueuer", enqueue::watch);
     loops.start("broker-timers", run_timers);
-    loops.start("evaluation-outbox", outbox::write);
+    loops.start("evaluation-outbox", outbox::run);
     loops.start("heartbeat-expiry", heartbeats::watch);
     loops.start("down-node-evaluator", evaluate_down_nodes_once);
     if server.can_dial_peers() {
@@ -80,10 +80,10 @@ async fn establish(server: &Server) -> Tasks {
     loops.start("leader-gauges", gauges::emit);
     loops.start("root-key-rekey", keyring::rekey::run);
     loops.start("identity-signing-key", keyring::signing_key::run);
-    if server.config().acl.enabled && acl::upstream(server).is_some() {
-        loops.start("acl-replication", acl::replication::follow);
+    if server.config().acl.enabled && acl::upstream_region(server).is_some() {
+        loops.start("acl-replication", acl::replication::replication_loop);
     }
-    loops.start("variable-lock-expiry", variables::locks::expire);
+    loops.start("variable-lock-expiry", variables::locks::release_expired_locks);
     loops.start("volume-claim-reconciler", volumes::reconciler::run);
     leader_tasks.spawn(TaskKind::Worker, worker::run_leader_pool(server.clone(), leader_tasks.clone()));
     tracing::info!(schedulers = server.worker_config().count, "cluster leadership acquired");
@@ -100,7 +100,7 @@ impl Loops<'_> {
     /// Every leader loop begins by reading the state, so one that ends is restarted.
     fn start<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: fn(Server) -> F) {
         let server = self.server.clone();
-        self.tasks.spawn_restarting(TaskKind::LeaderDuty, name, move || run(server.clone()));
+        self.tasks.spawn_restarting(TaskKind::LeaderLoop, name, move || run(server.clone()));
     }
 }
 
@@ -108,11 +108,11 @@ impl Loops<'_> {
 /// following writes fail.
 pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::SavedKeys) -> EndpointResult<()> {
     // Do this first, or workers would commit plans for the old state into the new one.
-    if server.is_leading() {
+    if server.is_leader_or_transferring() {
         enqueue::restore(server);
         let (index, now) = (server.state().index(), server.monotonic_now());
         // Restored nodes get time to reconnect, as after a period without a leader.
-        server.outage_tracker().end(index, now);
+        server.outage_tracker().end_outage(index, now);
         server.restore_liveness();
         server.notify_state_replaced();
     }
@@ -141,7 +141,7 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
         let set = AutopilotConfigurationSet { config: server.config().autopilot.into(), check_index: Some(0) };
         let _ = server.commit(Command::AutopilotConfigurationSet(set)).await;
     }
-    keyring::ensure(server).await
+    keyring::ensure_active_key(server).await
 }
 
 /// The scheduler and Autopilot blocks of the agent's configuration only initialize a new cluster. Warns if one of them
@@ -154,7 +154,7 @@ fn warn_of_ignored_defaults(server: &Server) {
             "server.default_scheduler_config differs from the cluster's scheduler configuration and applies to a new cluster only; use 'nomadctl operator scheduler set-config'"
         );
     }
-    if config.autopilot != Settings::default() && config.autopilot != server.autopilot() {
+    if config.autopilot != Settings::default() && config.autopilot != server.autopilot_settings() {
         tracing::warn!(
             "the autopilot block differs from the cluster's Autopilot configuration and applies to a new cluster only; use 'nomadctl operator autopilot set-config'"
         );
@@ -220,11 +220,11 @@ mod tests {
 
     #[tokio::test]
     async fn leader_gauges_are_reset_when_leadership_is_lost() {
-        let (_directory, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
+        let (_directory, server) = testing::open_server(|log, _| log.bootstrap = Bootstrap::Wait).await;
         let gauge = HeartbeatGauge::default();
         let _recorder = metrics::set_default_local_recorder(&gauge);
         server.record_heartbeat(NodeId([1; 16]));
-        gauges::set(&server);
+        gauges::update_gauges(&server);
         assert_eq!(gauge.value(), 1.0);
         revoke(&server, &server.new_leader_tasks()).await;
         assert_eq!(gauge.value(), 0.0);

@@ -13,7 +13,7 @@ use crate::server::Server;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Commits outbox entries as they arrive. Never returns.
-pub(super) async fn write(server: Server) {
+pub(super) async fn run(server: Server) {
     loop {
         let entries = server.queue().take_outbox().await;
         // The broker has dropped them while they are not yet terminal in the state, so they are stuck until this commit
@@ -27,17 +27,17 @@ pub(super) async fn write(server: Server) {
 
 async fn write_once(server: &Server, entries: &[OutboxEntry]) -> EndpointResult<()> {
     // Commit in chunks, because an oversized entry would be rejected on every retry.
-    for chunk in updates(server, entries).chunks(1024) {
+    for chunk in status_updates(server, entries).chunks(1024) {
         server.evaluations().write(chunk.to_vec()).await?;
     }
     Ok(())
 }
 
-fn updates(server: &Server, ended: &[OutboxEntry]) -> Vec<Evaluation> {
+fn status_updates(server: &Server, outbox: &[OutboxEntry]) -> Vec<Evaluation> {
     let (state, runtime) = (server.state(), server.runtime());
-    let mut updates = Vec::with_capacity(ended.len());
-    for ended in ended {
-        match ended {
+    let mut updates = Vec::with_capacity(outbox.len());
+    for outbox in outbox {
+        match outbox {
             OutboxEntry::Superseded(id) => {
                 if let Some(evaluation) = state.evaluation(*id).filter(|evaluation| !evaluation.status.is_terminal()) {
                     updates.push(Evaluation {
@@ -59,7 +59,7 @@ fn updates(server: &Server, ended: &[OutboxEntry]) -> Vec<Evaluation> {
                     });
                 }
             }
-            OutboxEntry::GaveUp(failed) => {
+            OutboxEntry::DeliveryLimitReached(failed) => {
                 let limit = server.config().broker.delivery_limit;
                 let mut update = state.evaluation(failed.id).map_or_else(|| failed.clone(), Clone::clone);
                 if update.status.is_terminal() {
@@ -75,7 +75,8 @@ fn updates(server: &Server, ended: &[OutboxEntry]) -> Vec<Evaluation> {
                 {
                     let jitter = runtime.seeds.jitter(Duration::from_secs(5 * 60));
                     let wait = nomadd_model::Duration(60_000_000_000 + i64::try_from(jitter.as_nanos()).unwrap_or(0));
-                    let next = evaluation::follow_up(failed, evaluation::id(&runtime.seeds), wait, runtime.clock.now());
+                    let next =
+                        evaluation::follow_up(failed, evaluation::new_id(&runtime.seeds), wait, runtime.clock.now());
                     failed_evaluation.next_eval = next.id;
                     updates.push(next);
                 }

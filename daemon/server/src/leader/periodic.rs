@@ -18,7 +18,7 @@ use crate::server::Server;
 use timers::Timers;
 
 /// The maximum number of launches in one log entry.
-const BATCH: usize = 1024;
+const MAX_BATCH_SIZE: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The wall clock may be set while the launcher sleeps, so it wakes at least this often while a launch is planned.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ pub(super) async fn run(server: Server) {
     rescan(&mut timers, &server.state());
     loop {
         let now = server.now();
-        let due = timers.due(now, BATCH);
+        let due = timers.due(now, MAX_BATCH_SIZE);
         if !due.is_empty() {
             if let Err(error) = launch(&server, &mut timers, due).await {
                 tracing::warn!(%error, "failed to launch periodic jobs; retrying");
@@ -67,7 +67,7 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) 
             parent: key.id.clone(),
             time: *time,
             forced: false,
-            evaluation_id: evaluation::id(&server.runtime().seeds),
+            evaluation_id: evaluation::new_id(&server.runtime().seeds),
         })
     };
     let committed = server.commit(Command::Batch(due.iter().map(command).collect())).await?;
@@ -84,28 +84,28 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) 
             _ => {}
         }
         // The timer also moves past a rejected launch, or it would be proposed again at once.
-        refresh(timers, &state, &key, time);
+        refresh_timer(timers, &state, &key, time);
     }
     Ok(())
 }
 
 fn apply_entry(timers: &mut Timers, state: &State, applied: &AppliedEntry) {
-    if applied.replaced {
+    if applied.state_replaced {
         *timers = Timers::default();
         return rescan(timers, state);
     }
     for event in applied.events.iter() {
         match &event.subject {
-            Subject::Job(key) => refresh(timers, state, key, Time::default()),
+            Subject::Job(key) => refresh_timer(timers, state, key, Time::default()),
             Subject::DeletedJob(job) if job.periodic.is_some() => {
-                refresh(timers, state, &JobKey::new(&job.namespace, &job.id), Time::default());
+                refresh_timer(timers, state, &JobKey::new(&job.namespace, &job.id), Time::default());
             }
             _ => {}
         }
     }
 }
 
-fn refresh(timers: &mut Timers, state: &State, key: &JobKey, attempted: Time) {
+fn refresh_timer(timers: &mut Timers, state: &State, key: &JobKey, attempted: Time) {
     match state.last_launch(&key.namespace, &key.id).zip(state.job(&key.namespace, &key.id)) {
         Some((last, job)) => timers.set(job, last.max(attempted)),
         None => timers.remove(key),

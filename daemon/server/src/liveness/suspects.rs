@@ -19,11 +19,11 @@ const MIN_MASS_FAILURE: usize = 3;
 
 /// Why a server reports a node whose control stream it has or had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum SuspectReason {
     /// The node sends no keepalives.
-    Silent,
+    MissedKeepalives,
     /// The node closed its stream and did not open another.
-    Closed,
+    StreamClosed,
 }
 
 /// The result of probing a node from all servers.
@@ -32,18 +32,18 @@ pub enum ProbeResult {
     /// A server has a live stream from the node.
     Connected,
     /// The node's HTTP port accepts connections.
-    Answers,
+    Accepted,
     /// The host is alive and refuses connections, or another node's agent accepts them.
-    Refuses,
+    Refused,
     /// No server gets any response.
-    Silent,
+    NoResponse,
 }
 
 /// The leader's contact with the other servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Contact {
+pub struct PeerContact {
     /// The number of other voters.
-    pub others: usize,
+    pub other_voters: usize,
     /// The number of those that the leader has contact with.
     pub in_contact: usize,
 }
@@ -54,9 +54,9 @@ const REPROBE_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The agent closed its stream, and its grace period lasts until this time.
-    Closed { until: Time },
+    StreamClosed { until: Time },
     /// To be probed at `from`. `grace_elapsed` is whether the grace period has elapsed by then.
-    Due { from: Time, grace_elapsed: bool },
+    ProbeScheduled { from: Time, grace_elapsed: bool },
     /// A probe is in progress.
     Probing { grace_elapsed: bool },
     /// Dead, and waiting for the rate limit.
@@ -67,25 +67,25 @@ enum Phase {
 #[derive(Debug, Default)]
 pub struct Suspects {
     phases: BTreeMap<NodeId, Phase>,
-    probing: usize,
-    dead: VecDeque<(Time, NodeId)>,
+    probes_in_flight: usize,
+    dead_queue: VecDeque<(Time, NodeId)>,
     /// The times of recent failures.
     recent_failures: VecDeque<Time>,
     /// The rate limiter's tokens, and when they were computed.
-    allowance: Option<(f64, Time)>,
+    token_bucket: Option<(f64, Time)>,
 }
 
 impl Suspects {
     /// Records a server's report. `grace_period` is how long to wait for a node that may be restarting.
-    pub fn report(&mut self, id: NodeId, report: Report, grace_period: Duration, now: Time) {
-        let phase = match report {
-            Report::Silent => Phase::Due { from: now, grace_elapsed: false },
-            Report::Closed => Phase::Closed { until: now.plus(grace_period) },
+    pub fn report(&mut self, id: NodeId, reason: SuspectReason, grace_period: Duration, now: Time) {
+        let phase = match reason {
+            SuspectReason::MissedKeepalives => Phase::ProbeScheduled { from: now, grace_elapsed: false },
+            SuspectReason::StreamClosed => Phase::StreamClosed { until: now.plus(grace_period) },
         };
         // Servers repeat their reports, so an existing phase is not restarted. The exception is a node that moved to
         // another server and missed keepalives there: it is not restarting, and gets no grace period.
         let current = self.phases.entry(id).or_insert(phase);
-        if matches!((&current, report), (Phase::Closed { .. }, Report::Silent)) {
+        if matches!((&current, reason), (Phase::StreamClosed { .. }, SuspectReason::MissedKeepalives)) {
             *current = phase;
         }
     }
@@ -93,24 +93,24 @@ impl Suspects {
     /// Stops suspecting a node that has shown that it is alive.
     pub fn clear_suspicion(&mut self, id: NodeId) {
         match self.phases.remove(&id) {
-            Some(Phase::Probing { .. }) => self.probing -= 1,
-            Some(Phase::Dead) => self.dead.retain(|(_, dead)| *dead != id),
-            Some(Phase::Closed { .. } | Phase::Due { .. }) | None => {}
+            Some(Phase::Probing { .. }) => self.probes_in_flight -= 1,
+            Some(Phase::Dead) => self.dead_queue.retain(|(_, dead)| *dead != id),
+            Some(Phase::StreamClosed { .. } | Phase::ProbeScheduled { .. }) | None => {}
         }
     }
 
     /// Returns the nodes to probe now, so that at most `limit` probes are in progress. The longest waiting come first,
     /// so repeatedly probed nodes do not starve others.
-    pub fn due_probes(&mut self, limit: usize, now: Time) -> Vec<NodeId> {
+    pub fn start_due_probes(&mut self, limit: usize, now: Time) -> Vec<NodeId> {
         let due = self.phases.iter().filter_map(|(id, phase)| match *phase {
-            Phase::Closed { until } => Some((until, *id, true)),
-            Phase::Due { from, grace_elapsed } => Some((from, *id, grace_elapsed)),
+            Phase::StreamClosed { until } => Some((until, *id, true)),
+            Phase::ProbeScheduled { from, grace_elapsed } => Some((from, *id, grace_elapsed)),
             Phase::Probing { .. } | Phase::Dead => None,
         });
         let mut due: Vec<_> = due.filter(|(from, ..)| *from <= now).collect();
         due.sort_unstable();
-        due.truncate(limit.saturating_sub(self.probing));
-        self.probing += due.len();
+        due.truncate(limit.saturating_sub(self.probes_in_flight));
+        self.probes_in_flight += due.len();
         for (_, id, grace_elapsed) in &due {
             self.phases.insert(*id, Phase::Probing { grace_elapsed: *grace_elapsed });
         }
@@ -118,20 +118,21 @@ impl Suspects {
     }
 
     /// Records the result of a probe.
-    pub fn record_probe(&mut self, id: NodeId, verdict: ProbeResult, grace_period: Duration, now: Time) {
+    pub fn record_probe(&mut self, id: NodeId, result: ProbeResult, grace_period: Duration, now: Time) {
         // The suspicion was cleared meanwhile, so the result is stale.
         let Some(Phase::Probing { grace_elapsed }) = self.phases.get(&id).copied() else { return };
-        self.probing -= 1;
+        self.probes_in_flight -= 1;
         self.phases.remove(&id);
-        match (verdict, grace_elapsed) {
+        match (result, grace_elapsed) {
             (ProbeResult::Connected, _) => {}
-            (ProbeResult::Silent, _) | (ProbeResult::Refuses, true) => self.mark_dead(id, now),
+            (ProbeResult::NoResponse, _) | (ProbeResult::Refused, true) => self.mark_dead(id, now),
             // An agent that accepts connections may be slow or suspended, so heartbeat expiry decides.
-            (ProbeResult::Answers, _) => {
-                self.phases.insert(id, Phase::Due { from: now.plus(REPROBE_INTERVAL), grace_elapsed: false });
+            (ProbeResult::Accepted, _) => {
+                self.phases
+                    .insert(id, Phase::ProbeScheduled { from: now.plus(REPROBE_INTERVAL), grace_elapsed: false });
             }
-            (ProbeResult::Refuses, false) => {
-                self.phases.insert(id, Phase::Due { from: now.plus(grace_period), grace_elapsed: true });
+            (ProbeResult::Refused, false) => {
+                self.phases.insert(id, Phase::ProbeScheduled { from: now.plus(grace_period), grace_elapsed: true });
             }
         }
     }
@@ -140,10 +141,10 @@ impl Suspects {
     pub fn mark_dead(&mut self, id: NodeId, now: Time) {
         match self.phases.insert(id, Phase::Dead) {
             Some(Phase::Dead) => return,
-            Some(Phase::Probing { .. }) => self.probing = self.probing.saturating_sub(1),
-            Some(Phase::Closed { .. } | Phase::Due { .. }) | None => {}
+            Some(Phase::Probing { .. }) => self.probes_in_flight = self.probes_in_flight.saturating_sub(1),
+            Some(Phase::StreamClosed { .. } | Phase::ProbeScheduled { .. }) | None => {}
         }
-        self.dead.push_back((now, id));
+        self.dead_queue.push_back((now, id));
         self.recent_failures.push_back(now);
     }
 
@@ -151,42 +152,49 @@ impl Suspects {
     ///
     /// If a third of the cluster's nodes fail while the leader has also lost contact with servers, the leader is more
     /// likely partitioned. The nodes then get `grace_period` first.
-    pub fn take_dead(&mut self, nodes: usize, contact: Contact, grace_period: Duration, now: Time) -> Vec<NodeId> {
-        while self.recent_failures.front().is_some_and(|at| at.plus(MASS_FAILURE_WINDOW) < now) {
+    pub fn take_dead(
+        &mut self,
+        cluster_size: usize,
+        contact: PeerContact,
+        grace_period: Duration,
+        now: Time,
+    ) -> Vec<NodeId> {
+        while self.recent_failures.front().is_some_and(|failed_at| failed_at.plus(MASS_FAILURE_WINDOW) < now) {
             self.recent_failures.pop_front();
         }
-        let rate = (nodes as f64 * DOWN_RATE_FRACTION).max(MIN_DOWN_RATE);
-        let (tokens, since) = self.allowance.unwrap_or((rate, now));
-        let mut tokens = (tokens + rate * now.since(since).as_secs_f64().max(0.0)).min(rate);
+        let rate = (cluster_size as f64 * DOWN_RATE_FRACTION).max(MIN_DOWN_RATE);
+        let (tokens, refilled_at) = self.token_bucket.unwrap_or((rate, now));
+        let mut tokens = (tokens + rate * now.since(refilled_at).as_secs_f64().max(0.0)).min(rate);
         let recent_failures = self.recent_failures.len();
-        let may_be_partitioned =
-            contact.in_contact < contact.others && recent_failures >= MIN_MASS_FAILURE && recent_failures * 3 > nodes;
+        let may_be_partitioned = contact.in_contact < contact.other_voters
+            && recent_failures >= MIN_MASS_FAILURE
+            && recent_failures * 3 > cluster_size;
         let mut released = Vec::new();
-        while let Some(&(at, id)) = self.dead.front() {
-            if tokens < 1.0 || (may_be_partitioned && at.plus(grace_period) > now) {
+        while let Some(&(failed_at, id)) = self.dead_queue.front() {
+            if tokens < 1.0 || (may_be_partitioned && failed_at.plus(grace_period) > now) {
                 break;
             }
             tokens -= 1.0;
-            self.dead.pop_front();
+            self.dead_queue.pop_front();
             self.phases.remove(&id);
             released.push(id);
         }
-        self.allowance = Some((tokens, now));
+        self.token_bucket = Some((tokens, now));
         released
     }
 
     /// Postpones every deadline after this process was stalled.
-    pub fn postpone_deadlines(&mut self, by: Duration) {
+    pub fn postpone_deadlines(&mut self, delay: Duration) {
         for phase in self.phases.values_mut() {
-            if let Phase::Due { from: due, .. } | Phase::Closed { until: due } = phase {
-                *due = due.plus(by);
+            if let Phase::ProbeScheduled { from: deadline, .. } | Phase::StreamClosed { until: deadline } = phase {
+                *deadline = deadline.plus(delay);
             }
         }
-        for (at, _) in &mut self.dead {
-            *at = at.plus(by);
+        for (failed_at, _) in &mut self.dead_queue {
+            *failed_at = failed_at.plus(delay);
         }
         self.recent_failures.clear();
-        self.allowance = None;
+        self.token_bucket = None;
     }
 
     /// Whether there are no suspect nodes.
@@ -203,7 +211,7 @@ mod tests {
 
     const GRACE: Duration = Duration::from_secs(10);
     const A: NodeId = NodeId([1; 16]);
-    const FULL_CONTACT: Contact = Contact { others: 2, in_contact: 2 };
+    const FULL_CONTACT: PeerContact = PeerContact { other_voters: 2, in_contact: 2 };
 
     fn at(milliseconds: i64) -> Time {
         Time(milliseconds * 1_000_000)
@@ -215,50 +223,50 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_probed_at_once_and_is_dead_if_unreachable() {
+    fn missed_keepalives_trigger_a_probe_and_a_timeout_marks_the_node_dead() {
         let mut suspects = Suspects::default();
-        suspects.report(A, Report::Silent, GRACE, at(0));
-        assert_eq!(suspects.due_probes(8, at(0)), [A]);
-        suspects.report(A, Report::Silent, GRACE, at(100));
-        assert_eq!(suspects.due_probes(8, at(100)), [], "one probe at a time");
-        suspects.record_probe(A, ProbeResult::Silent, GRACE, at(600));
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
+        assert_eq!(suspects.start_due_probes(8, at(0)), [A]);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(100));
+        assert_eq!(suspects.start_due_probes(8, at(100)), [], "one probe at a time");
+        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, at(600));
         assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(600)), [A]);
         assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(700)), []);
         assert!(suspects.is_empty());
     }
 
     #[test]
-    fn a_host_that_refuses_connections_gets_the_grace_and_one_more_probe() {
+    fn a_refused_probe_is_repeated_after_the_grace_period() {
         let mut suspects = Suspects::default();
-        suspects.report(A, Report::Silent, GRACE, at(0));
-        suspects.due_probes(8, at(0));
-        suspects.record_probe(A, ProbeResult::Refuses, GRACE, at(0));
-        assert_eq!(suspects.due_probes(8, at(9_999)), []);
-        assert_eq!(suspects.due_probes(8, at(10_000)), [A]);
-        suspects.record_probe(A, ProbeResult::Refuses, GRACE, at(10_000));
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
+        suspects.start_due_probes(8, at(0));
+        suspects.record_probe(A, ProbeResult::Refused, GRACE, at(0));
+        assert_eq!(suspects.start_due_probes(8, at(9_999)), []);
+        assert_eq!(suspects.start_due_probes(8, at(10_000)), [A]);
+        suspects.record_probe(A, ProbeResult::Refused, GRACE, at(10_000));
         assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(10_000)), [A]);
     }
 
     #[test]
-    fn a_closed_stream_is_a_restart_until_the_grace_is_over() {
+    fn a_closed_stream_is_probed_only_after_the_grace_period() {
         let mut suspects = Suspects::default();
-        suspects.report(A, Report::Closed, GRACE, at(0));
-        assert_eq!(suspects.due_probes(8, at(9_000)), []);
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(0));
+        assert_eq!(suspects.start_due_probes(8, at(9_000)), []);
         suspects.clear_suspicion(A);
-        assert_eq!(suspects.due_probes(8, at(20_000)), []);
-        suspects.report(A, Report::Closed, GRACE, at(20_000));
-        assert_eq!(suspects.due_probes(8, at(30_000)), [A]);
+        assert_eq!(suspects.start_due_probes(8, at(20_000)), []);
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(20_000));
+        assert_eq!(suspects.start_due_probes(8, at(30_000)), [A]);
         suspects.record_probe(A, ProbeResult::Connected, GRACE, at(30_000));
         assert!(suspects.is_empty());
     }
 
     #[test]
-    fn a_silent_agent_that_accepts_connections_is_left_to_heartbeat_expiry() {
+    fn a_hung_agent_that_accepts_connections_is_left_to_heartbeat_expiry() {
         let mut suspects = Suspects::default();
-        suspects.report(A, Report::Silent, GRACE, at(0));
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
         for round in 0..5 {
-            assert_eq!(suspects.due_probes(8, at(round * 10_000)), [A]);
-            suspects.record_probe(A, ProbeResult::Answers, GRACE, at(round * 10_000));
+            assert_eq!(suspects.start_due_probes(8, at(round * 10_000)), [A]);
+            suspects.record_probe(A, ProbeResult::Accepted, GRACE, at(round * 10_000));
         }
         assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(50_000)), []);
         suspects.mark_dead(A, at(50_000));
@@ -269,20 +277,20 @@ mod tests {
     fn an_earlier_suspicion_does_not_delay_detecting_a_dead_host() {
         // The node was briefly suspect because its agent was slow.
         let mut suspects = Suspects::default();
-        suspects.report(A, Report::Silent, GRACE, at(0));
-        suspects.due_probes(8, at(0));
-        suspects.record_probe(A, ProbeResult::Answers, GRACE, at(100));
-        assert_eq!(suspects.due_probes(8, at(2_099)), [], "the next probe waits for the interval");
-        assert_eq!(suspects.due_probes(8, at(2_100)), [A]);
-        suspects.record_probe(A, ProbeResult::Silent, GRACE, at(2_700));
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
+        suspects.start_due_probes(8, at(0));
+        suspects.record_probe(A, ProbeResult::Accepted, GRACE, at(100));
+        assert_eq!(suspects.start_due_probes(8, at(2_099)), [], "the next probe waits for the interval");
+        assert_eq!(suspects.start_due_probes(8, at(2_100)), [A]);
+        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, at(2_700));
         assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, at(2_700)), [A]);
         // The node moved to another server, which the first one took for a restart.
-        suspects.report(A, Report::Closed, GRACE, at(10_000));
-        assert_eq!(suspects.due_probes(8, at(11_000)), []);
-        suspects.report(A, Report::Silent, GRACE, at(12_000));
-        suspects.report(A, Report::Closed, GRACE, at(12_000));
-        assert_eq!(suspects.due_probes(8, at(12_000)), [A]);
-        suspects.record_probe(A, ProbeResult::Silent, GRACE, at(12_600));
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(10_000));
+        assert_eq!(suspects.start_due_probes(8, at(11_000)), []);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(12_000));
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(12_000));
+        assert_eq!(suspects.start_due_probes(8, at(12_000)), [A]);
+        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, at(12_600));
         assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, at(12_600)), [A]);
     }
 
@@ -290,16 +298,16 @@ mod tests {
     fn many_hung_agents_do_not_delay_the_probe_of_another_node() {
         let mut suspects = Suspects::default();
         for number in 0..100 {
-            suspects.report(node(number), Report::Silent, GRACE, at(0));
+            suspects.report(node(number), SuspectReason::MissedKeepalives, GRACE, at(0));
         }
         let last = node(100);
-        suspects.report(last, Report::Silent, GRACE, at(1));
+        suspects.report(last, SuspectReason::MissedKeepalives, GRACE, at(1));
         let mut now = 1;
         let probed = (0..20).find(|_| {
             now += 3_000;
-            let due_probes = suspects.due_probes(8, at(now));
+            let due_probes = suspects.start_due_probes(8, at(now));
             for id in &due_probes {
-                suspects.record_probe(*id, ProbeResult::Answers, GRACE, at(now));
+                suspects.record_probe(*id, ProbeResult::Accepted, GRACE, at(now));
             }
             due_probes.contains(&last)
         });
@@ -307,12 +315,12 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_cut_off_does_not_take_the_nodes_down_with_it() {
+    fn a_partitioned_leader_delays_marking_many_nodes_down() {
         let mut suspects = Suspects::default();
         for number in 0..4 {
             suspects.mark_dead(node(number), at(0));
         }
-        let partitioned = Contact { others: 2, in_contact: 1 };
+        let partitioned = PeerContact { other_voters: 2, in_contact: 1 };
         assert_eq!(suspects.take_dead(9, partitioned, GRACE, at(100)), []);
         suspects.clear_suspicion(node(0));
         assert_eq!(
@@ -333,22 +341,22 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        Report(usize, bool),
-        Heard(usize),
-        EndpointResult(usize, u8),
+        SuspectReason(usize, bool),
+        Heartbeat(usize),
+        ProbeFinished(usize, u8),
         Expire(usize),
         Wait(i64),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
-        let one = prop_oneof![
-            (0..40_usize, any::<bool>()).prop_map(|(node, silent)| Step::Report(node, silent)),
-            (0..40_usize).prop_map(Step::Heard),
-            (0..40_usize, 0..4_u8).prop_map(|(node, verdict)| Step::EndpointResult(node, verdict)),
+        let step = prop_oneof![
+            (0..40_usize, any::<bool>()).prop_map(|(node, silent)| Step::SuspectReason(node, silent)),
+            (0..40_usize).prop_map(Step::Heartbeat),
+            (0..40_usize, 0..4_u8).prop_map(|(node, result)| Step::ProbeFinished(node, result)),
             (0..40_usize).prop_map(Step::Expire),
             (0..3_000_i64).prop_map(Step::Wait),
         ];
-        proptest::collection::vec(one, 0..300)
+        proptest::collection::vec(step, 0..300)
     }
 
     proptest! {
@@ -363,21 +371,21 @@ mod tests {
             let mut marked_at: VecDeque<i64> = VecDeque::new();
             for step in steps {
                 match step {
-                    Step::Report(number, silent) => {
-                        let report = if silent { Report::Silent } else { Report::Closed };
+                    Step::SuspectReason(number, silent) => {
+                        let report = if silent { SuspectReason::MissedKeepalives } else { SuspectReason::StreamClosed };
                         suspects.report(node(number), report, GRACE, at(now));
                     }
-                    Step::Heard(number) => {
+                    Step::Heartbeat(number) => {
                         suspects.clear_suspicion(node(number));
                         evidence.remove(&node(number));
                         probed.remove(&node(number));
                     }
-                    Step::EndpointResult(number, verdict) => {
-                        let verdict = [ProbeResult::Connected, ProbeResult::Answers, ProbeResult::Refuses, ProbeResult::Silent][verdict as usize];
-                        if probed.remove(&node(number)) && matches!(verdict, ProbeResult::Silent | ProbeResult::Refuses) {
+                    Step::ProbeFinished(number, result) => {
+                        let result = [ProbeResult::Connected, ProbeResult::Accepted, ProbeResult::Refused, ProbeResult::NoResponse][result as usize];
+                        if probed.remove(&node(number)) && matches!(result, ProbeResult::NoResponse | ProbeResult::Refused) {
                             evidence.insert(node(number));
                         }
-                        suspects.record_probe(node(number), verdict, GRACE, at(now));
+                        suspects.record_probe(node(number), result, GRACE, at(now));
                     }
                     Step::Expire(number) => {
                         evidence.insert(node(number));
@@ -386,11 +394,11 @@ mod tests {
                     }
                     Step::Wait(milliseconds) => now += milliseconds,
                 }
-                for id in suspects.due_probes(5, at(now)) {
+                for id in suspects.start_due_probes(5, at(now)) {
                     prop_assert!(probed.insert(id), "one probe at a time");
                 }
-                prop_assert!(suspects.probing <= 5);
-                prop_assert_eq!(suspects.probing, probed.len());
+                prop_assert!(suspects.probes_in_flight <= 5);
+                prop_assert_eq!(suspects.probes_in_flight, probed.len());
                 for id in suspects.take_dead(40, FULL_CONTACT, GRACE, at(now)) {
                     prop_assert!(evidence.remove(&id), "marked dead without evidence of failure");
                     marked_at.push_back(now);

@@ -23,25 +23,25 @@ use crate::server::Server;
 /// How often a node gets fresh seeds, with which a split pool merges again.
 const RESEED_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of servers, and of nodes, among the seeds.
-const SEEDS: usize = 4;
+const MAX_SEEDS_PER_ROLE: usize = 4;
 
 /// Recomputes the credentials from the keyring and the root keys, and sends changes to the subscribed nodes.
 pub fn refresh_credentials(server: &Server) -> PoolCredentials {
     let gossip = server.cluster().map(|cluster| cluster.gossip());
     let keys = gossip.and_then(|gossip| gossip.keyring()).map(Keyring::keys).unwrap_or_default();
     // All servers derive the same key pair from the active root key, so it survives the loss of any server.
-    let pair = keyring::derive(server, b"host pool server records")
+    let key_pair = keyring::derive_secret(server, b"host pool server records")
         .and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok());
-    let verify_keys = pair.iter().map(|pair| Bytes(pair.public_key().as_ref().to_vec())).collect();
+    let verify_keys = key_pair.iter().map(|key_pair| Bytes(key_pair.public_key().as_ref().to_vec())).collect();
     let (config, id) = (server.config(), server.raft().id().to_string());
     let record = gossip.and_then(|gossip| pool_address(&gossip.local())).and_then(|address| {
-        let sign = |message: &[u8]| Some(pair.as_ref()?.sign(message).as_ref().to_vec());
+        let sign = |message: &[u8]| Some(key_pair.as_ref()?.sign(message).as_ref().to_vec());
         ServerRecord::signed(&config.region, &id, address, &config.rpc_address, sign)
     });
     let credentials = PoolCredentials::derive(&keys, verify_keys, record);
-    server.witnesses().credentials.send_if_modified(|known| {
-        let changed = known.as_ref() != Some(&credentials);
-        *known = Some(credentials.clone());
+    server.witnesses().credentials.send_if_modified(|current| {
+        let changed = current.as_ref() != Some(&credentials);
+        *current = Some(credentials.clone());
         changed
     });
     credentials
@@ -51,12 +51,14 @@ pub fn refresh_credentials(server: &Server) -> PoolCredentials {
 /// nodes.
 pub fn seeds(server: &Server) -> Vec<SocketAddr> {
     let servers = servers_of_region(server).into_iter().filter(|member| member.status == Status::Alive);
-    let mut seeds: Vec<SocketAddr> = servers.filter_map(|member| pool_address(&member)).take(SEEDS).collect();
+    let mut seeds: Vec<SocketAddr> =
+        servers.filter_map(|member| pool_address(&member)).take(MAX_SEEDS_PER_ROLE).collect();
     let state = server.state();
     let start = server.runtime().seeds.seed() as usize % state.nodes().count().max(1);
     let nodes = state.nodes().skip(start).chain(state.nodes().take(start));
     let addresses = nodes.filter(|node| !is_lost(node)).filter_map(|node| node_address(node));
-    let nodes: Vec<SocketAddr> = addresses.filter(|address| !seeds.contains(address)).take(SEEDS).collect();
+    let nodes: Vec<SocketAddr> =
+        addresses.filter(|address| !seeds.contains(address)).take(MAX_SEEDS_PER_ROLE).collect();
     seeds.extend(nodes);
     seeds
 }
@@ -82,9 +84,9 @@ pub fn list(server: &Server) -> Vec<Host> {
         let attribute = |name: &str| node.attributes.get(name).map(ToString::to_string).unwrap_or_default();
         let address = attribute(ADDRESS_ATTRIBUTE);
         match servers.iter().position(|host| *host.name == *node.name && host.address == address) {
-            Some(at) => {
+            Some(position) => {
                 let role = role(true, true).to_owned();
-                hosts.push(Host { id: node.id.to_string(), role, ..servers.swap_remove(at) });
+                hosts.push(Host { id: node.id.to_string(), role, ..servers.swap_remove(position) });
             }
             None => hosts.push(Host {
                 id: node.id.to_string(),
@@ -107,18 +109,18 @@ pub(crate) fn node_address(node: &Node) -> Option<SocketAddr> {
 }
 
 /// Handles `NodeWitness`, `NodeHosts` and `WitnessRelay`.
-pub(crate) async fn call(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
+pub(crate) async fn handle_call(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     match method {
         Method::NodeWitness => {
-            let WitnessReport { credentials, id, sighting } = decode(request)?;
-            server.witnesses().report(authenticate(server, credentials)?, id, sighting);
+            let WitnessReport { credentials, id, result } = decode(request)?;
+            server.witnesses().report(authenticate(server, credentials)?, id, result);
             Ok(encode(&Acknowledged::default())?)
         }
         Method::NodeHosts => {
             authenticate(server, decode(request)?)?;
             Ok(encode(&list(server))?)
         }
-        Method::WitnessRelay => Ok(encode(&witnesses::ask_local(server, &decode(request)?).await)?),
+        Method::WitnessRelay => Ok(encode(&witnesses::query_local_witnesses(server, &decode(request)?).await)?),
         other => Err(RpcError::Refused(format!("{other} is not a host pool method"))),
     }
 }
@@ -155,7 +157,7 @@ pub(crate) fn subscribe(server: &Server, request: &[u8], updates: mpsc::Sender<V
 
 fn authenticate(server: &Server, Credentials { node, secret }: Credentials) -> Result<NodeId, RpcError> {
     match server.state().node_secret(node) {
-        Some(known) if known == SecretId(secret) => Ok(node),
+        Some(stored) if stored == SecretId(secret) => Ok(node),
         Some(_) => Err(RpcError::Refused(format!("the secret of node {node} does not match"))),
         // This server may not have applied the registration yet.
         None => Err(RpcError::Busy),

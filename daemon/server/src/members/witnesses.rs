@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, Push, Sighting, WitnessRequest};
+use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, ProbeResult, Push, WitnessRequest};
 use nomadd_model::NodeId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, Reachability, encode};
@@ -31,7 +31,7 @@ const MAX_WITNESSES: usize = 3;
 /// The maximum number of other servers that are queried.
 const MAX_SERVERS: usize = 8;
 /// The time allowed for each hop of a probe request and its report.
-const HOP: Duration = Duration::from_millis(200);
+const HOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The nodes that this server can use as witnesses, and the observers of the nodes whose streams it holds.
 #[derive(Debug, Default)]
@@ -44,8 +44,8 @@ pub(crate) struct Witnesses {
 #[derive(Debug, Default)]
 struct Inner {
     subscribers: BTreeMap<NodeId, mpsc::Sender<Vec<u8>>>,
-    last_probe: u64,
-    pending: BTreeMap<u64, (NodeId, oneshot::Sender<Option<Sighting>>)>,
+    last_probe_id: u64,
+    pending: BTreeMap<u64, (NodeId, oneshot::Sender<Option<ProbeResult>>)>,
     observers: BTreeMap<NodeId, Observers>,
 }
 
@@ -64,18 +64,18 @@ impl Witnesses {
     /// Removes a witness, unless it has subscribed again since.
     pub(super) fn remove(&self, node: NodeId, stream: &mpsc::Sender<Vec<u8>>) {
         let mut inner = self.lock();
-        if inner.subscribers.get(&node).is_some_and(|known| known.same_channel(stream)) {
+        if inner.subscribers.get(&node).is_some_and(|current| current.same_channel(stream)) {
             inner.subscribers.remove(&node);
         }
     }
 
     /// Accepts the result of a probe, but only from the node that the request was sent to.
-    pub(super) fn report(&self, witness: NodeId, id: u64, sighting: Option<Sighting>) {
+    pub(super) fn report(&self, witness: NodeId, id: u64, sighting: Option<ProbeResult>) {
         let mut inner = self.lock();
-        if inner.pending.get(&id).is_some_and(|(asked, _)| *asked == witness)
-            && let Some((_, waiting)) = inner.pending.remove(&id)
+        if inner.pending.get(&id).is_some_and(|(expected_witness, _)| *expected_witness == witness)
+            && let Some((_, reply)) = inner.pending.remove(&id)
         {
-            let _ignored = waiting.send(sighting);
+            let _ignored = reply.send(sighting);
         }
     }
 
@@ -94,10 +94,10 @@ impl Witnesses {
         &self,
         request: &WitnessRequest,
         start: usize,
-    ) -> Vec<(NodeId, oneshot::Receiver<Option<Sighting>>)> {
+    ) -> Vec<(NodeId, oneshot::Receiver<Option<ProbeResult>>)> {
         let mut inner = self.lock();
-        let Inner { subscribers, last_probe, pending, .. } = &mut *inner;
-        pending.retain(|_, (_, waiting)| !waiting.is_closed());
+        let Inner { subscribers, last_probe_id, pending, .. } = &mut *inner;
+        pending.retain(|_, (_, reply)| !reply.is_closed());
         let candidates: Vec<_> = match &request.witnesses {
             Some(named) => named.iter().filter_map(|node| subscribers.get_key_value(node)).collect(),
             None => {
@@ -106,10 +106,10 @@ impl Witnesses {
             }
         };
         let send = |(witness, stream): (&NodeId, &mpsc::Sender<Vec<u8>>)| {
-            *last_probe += 1;
-            stream.try_send(encode(&Push::Probe { id: *last_probe, probe: request.probe.clone() }).ok()?).ok()?;
+            *last_probe_id += 1;
+            stream.try_send(encode(&Push::Probe { id: *last_probe_id, probe: request.probe.clone() }).ok()?).ok()?;
             let (sender, receiver) = oneshot::channel();
-            pending.insert(*last_probe, (*witness, sender));
+            pending.insert(*last_probe_id, (*witness, sender));
             Some((*witness, receiver))
         };
         candidates
@@ -126,20 +126,20 @@ impl Witnesses {
 }
 
 /// Finds the hosts that can reach a healthy node's gossip port. Only a fast response counts, because a host behind a
-/// slow link would look dead to `confirm_silence`.
+/// slow link would look dead to `confirm_unreachable`.
 pub(crate) async fn find_observers(server: &Server, target: NodeId) {
     let found = async {
         let address = node_address(server.state().node(target)?)?;
         match timeout(MIN_PROBE_TIMEOUT, server.probe(&address.to_string())).await {
-            Ok(Reachability::Answers) => return Some(Observers::ThisServer(address)),
+            Ok(Reachability::Responsive) => return Some(Observers::ThisServer(address)),
             // A probe of this address, such as a loopback one, says nothing about that host.
             Ok(Reachability::Unknown) => return None,
             _ => {}
         }
-        let probe = probe(address, &[Duration::ZERO], MIN_PROBE_TIMEOUT);
-        let observations = ask_everywhere(server, WitnessRequest { target, probe, witnesses: None }).await;
-        let reached = observations.into_iter().filter(|seen| seen.sighting == Sighting::Answers);
-        let witnesses: Vec<NodeId> = reached.map(|seen| seen.witness).take(MAX_WITNESSES).collect();
+        let probe = probe_spec(address, &[Duration::ZERO], MIN_PROBE_TIMEOUT);
+        let observations = query_all_witnesses(server, WitnessRequest { target, probe, witnesses: None }).await;
+        let reached = observations.into_iter().filter(|observation| observation.result == ProbeResult::Accepted);
+        let witnesses: Vec<NodeId> = reached.map(|observation| observation.witness).take(MAX_WITNESSES).collect();
         (!witnesses.is_empty()).then_some(Observers::Nodes(address, witnesses))
     };
     let found = found.await;
@@ -154,46 +154,46 @@ pub(crate) async fn find_observers(server: &Server, target: NodeId) {
 }
 
 /// Whether the observers of an unresponsive node also find its host unreachable.
-pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
+pub(crate) async fn confirm_unreachable(server: &Server, target: NodeId) -> bool {
     let observers = server.witnesses().lock().observers.get(&target).cloned();
     match observers {
         None => false,
         Some(Observers::ThisServer(address)) => {
-            probe::probe_host(server, &address.to_string()).await == Reachability::Silent
+            probe::probe_host(server, &address.to_string()).await == Reachability::Unresponsive
         }
         Some(Observers::Nodes(address, witnesses)) => {
             let request = WitnessRequest {
                 target,
-                probe: probe(address, &PROBE_OFFSETS, PROBE_TIMEOUT),
+                probe: probe_spec(address, &PROBE_OFFSETS, PROBE_TIMEOUT),
                 witnesses: Some(witnesses),
             };
-            is_unreachable(&ask_everywhere(server, request).await)
+            is_unreachable(&query_all_witnesses(server, request).await)
         }
     }
 }
 
 /// Requests a probe from the witnesses that are connected to this server.
-pub(super) async fn ask_local(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
-    let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP;
+pub(super) async fn query_local_witnesses(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
+    let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP_TIMEOUT;
     let mut observations = Vec::new();
     for (witness, report) in server.witnesses().send_probes(request, server.runtime().seeds.seed() as usize) {
-        if let Ok(Ok(Some(sighting))) = timeout_at(deadline, report).await {
-            observations.push(Observation { witness, sighting });
+        if let Ok(Ok(Some(result))) = timeout_at(deadline, report).await {
+            observations.push(Observation { witness, result });
         }
     }
     observations
 }
 
-async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observation> {
-    let limit = Duration::from_millis(request.probe.timeout_ms.into()) + 2 * HOP;
-    let relay = |other: Peer| {
-        let (connection, request) = (server.dial(&other.address).ok()?, request.clone());
+async fn query_all_witnesses(server: &Server, request: WitnessRequest) -> Vec<Observation> {
+    let relay_timeout = Duration::from_millis(request.probe.timeout_ms.into()) + 2 * HOP_TIMEOUT;
+    let relay = |peer: Peer| {
+        let (connection, request) = (server.dial(&peer.address).ok()?, request.clone());
         Some(server.runtime().tasks.spawn(TaskKind::Request, async move {
-            with_timeout(limit, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
+            with_timeout(relay_timeout, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
         }))
     };
     let relays: Vec<_> = server.peer_servers().into_iter().take(MAX_SERVERS).filter_map(relay).collect();
-    let mut observations = ask_local(server, &request).await;
+    let mut observations = query_local_witnesses(server, &request).await;
     for relay in relays {
         if let Ok(Some(Ok(relayed))) = relay.await {
             observations.extend(relayed);
@@ -204,10 +204,10 @@ async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observa
 
 /// One response outweighs any number of failed probes, and the absence of reports proves nothing.
 fn is_unreachable(observations: &[Observation]) -> bool {
-    !observations.is_empty() && observations.iter().all(|seen| seen.sighting == Sighting::Silent)
+    !observations.is_empty() && observations.iter().all(|observation| observation.result == ProbeResult::NoResponse)
 }
 
-fn probe(address: SocketAddr, attempts: &[Duration], timeout: Duration) -> Probe {
+fn probe_spec(address: SocketAddr, attempts: &[Duration], timeout: Duration) -> Probe {
     let millis = |duration: &Duration| u16::try_from(duration.as_millis()).unwrap_or(u16::MAX);
     Probe { address, attempts_ms: attempts.iter().map(millis).collect(), timeout_ms: millis(&timeout) }
 }
@@ -221,38 +221,41 @@ mod tests {
     const BYSTANDER: NodeId = NodeId([3; 16]);
 
     #[test]
-    fn a_host_is_gone_only_if_some_witness_reports_and_none_reaches_it() {
-        let unreachable_with = |sightings: &[Sighting]| {
+    fn a_host_is_unreachable_only_if_all_reported_probes_time_out() {
+        let unreachable_with = |sightings: &[ProbeResult]| {
             is_unreachable(
-                &sightings.iter().map(|&sighting| Observation { witness: WITNESS, sighting }).collect::<Vec<_>>(),
+                &sightings.iter().map(|&result| Observation { witness: WITNESS, result }).collect::<Vec<_>>(),
             )
         };
-        assert!(unreachable_with(&[Sighting::Silent]) && unreachable_with(&[Sighting::Silent, Sighting::Silent]));
+        assert!(
+            unreachable_with(&[ProbeResult::NoResponse])
+                && unreachable_with(&[ProbeResult::NoResponse, ProbeResult::NoResponse])
+        );
         assert!(
             !unreachable_with(&[])
-                && !unreachable_with(&[Sighting::Silent, Sighting::Answers])
-                && !unreachable_with(&[Sighting::Refuses, Sighting::Silent])
+                && !unreachable_with(&[ProbeResult::NoResponse, ProbeResult::Accepted])
+                && !unreachable_with(&[ProbeResult::Refused, ProbeResult::NoResponse])
         );
     }
 
     #[test]
-    fn only_the_witness_that_was_asked_can_report_and_the_target_is_never_asked() {
+    fn only_the_queried_witness_can_report_and_the_target_is_never_queried() {
         let witnesses = Witnesses::default();
         let [mut target_stream, mut witness_stream] = [TARGET, WITNESS].map(|node| {
             let (sender, receiver) = mpsc::channel(4);
             witnesses.add(node, sender);
             receiver
         });
-        let probe = probe(([10, 0, 0, 1], 4649).into(), &PROBE_OFFSETS, PROBE_TIMEOUT);
-        let mut orders = witnesses.send_probes(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
+        let probe = probe_spec(([10, 0, 0, 1], 4649).into(), &PROBE_OFFSETS, PROBE_TIMEOUT);
+        let mut reports = witnesses.send_probes(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
         assert!(target_stream.try_recv().is_err());
         let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&witness_stream.try_recv().unwrap()) else {
             panic!("no probe request")
         };
-        let [(WITNESS, report)] = &mut orders[..] else { panic!("other witnesses were queried") };
-        witnesses.report(BYSTANDER, id, Some(Sighting::Silent));
+        let [(WITNESS, report)] = &mut reports[..] else { panic!("other witnesses were queried") };
+        witnesses.report(BYSTANDER, id, Some(ProbeResult::NoResponse));
         assert!(report.try_recv().is_err());
-        witnesses.report(WITNESS, id, Some(Sighting::Answers));
-        assert_eq!(report.try_recv(), Ok(Some(Sighting::Answers)));
+        witnesses.report(WITNESS, id, Some(ProbeResult::Accepted));
+        assert_eq!(report.try_recv(), Ok(Some(ProbeResult::Accepted)));
     }
 }

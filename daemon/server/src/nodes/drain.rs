@@ -6,7 +6,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, NodeDrainSet};
 
-use super::{event, find, write};
+use super::{commit_node_change, find, new_event};
 use crate::allocations;
 use crate::caller::Caller;
 use crate::error::EndpointResult;
@@ -14,7 +14,7 @@ use crate::server::Server;
 
 /// The status of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum DrainStatus {
     /// The drain is in progress.
     Draining,
     /// All allocations have left the node.
@@ -23,7 +23,7 @@ pub(crate) enum Stage {
     Canceled,
 }
 
-impl Stage {
+impl DrainStatus {
     const fn as_str(self) -> &'static str {
         match self {
             Self::Draining => "draining",
@@ -45,7 +45,7 @@ pub async fn drain(
     let state = server.state();
     let node = find(&state, id)?;
     let now = server.now();
-    let strategy = drain_spec.map(|spec| strategy(node.drain_strategy.as_ref(), &spec, now));
+    let strategy = drain_spec.map(|spec| build_strategy(node.drain_strategy.as_ref(), &spec, now));
     let message = match (&node.drain_strategy, &strategy) {
         (None, Some(_)) => Some("Node drain strategy set"),
         (Some(_), Some(_)) => Some("Node drain strategy updated"),
@@ -57,10 +57,10 @@ pub async fn drain(
     let is_forced = strategy.as_ref().is_some_and(|strategy| strategy.deadline.0 < 0);
     let force_stop = allocations::force_stop_flag(&state).filter(|_| is_forced);
     let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };
-    let forced = allocations::mark_stopping(state.allocations_by_node(id), &transition);
-    let stage = if strategy.is_some() { Stage::Draining } else { Stage::Canceled };
+    let force_stop_command = allocations::mark_stopping(state.allocations_by_node(id), &transition);
+    let status = if strategy.is_some() { DrainStatus::Draining } else { DrainStatus::Canceled };
     let last_drain =
-        message.map(|_| drain_metadata(node, strategy.as_ref(), stage, now)).map(|metadata| DrainMetadata {
+        message.map(|_| drain_metadata(node, strategy.as_ref(), status, now)).map(|metadata| DrainMetadata {
             accessor_id: caller.identity(server),
             meta: if meta.is_empty() { metadata.meta.clone() } else { meta },
             ..metadata
@@ -68,12 +68,20 @@ pub async fn drain(
     // A node that becomes eligible again may unblock jobs, in particular system jobs.
     let becomes_eligible =
         mark_eligible && strategy.is_none() && node.scheduling_eligibility == Eligibility::Ineligible;
-    let event = message.map(|message| event(server, "Drain", message));
-    let change = |evaluations| {
-        Command::NodeDrain(NodeDrainSet { id, strategy, mark_eligible, of: None, last_drain, event, evaluations })
+    let event = message.map(|message| new_event(server, "Drain", message));
+    let build_command = |evaluations| {
+        Command::NodeDrain(NodeDrainSet {
+            id,
+            strategy,
+            mark_eligible,
+            expected_strategy: None,
+            last_drain,
+            event,
+            evaluations,
+        })
     };
-    let (index, eval_ids) = write(server, becomes_eligible.then_some(&**node), change).await?;
-    if let Some(command) = forced {
+    let (index, eval_ids) = commit_node_change(server, becomes_eligible.then_some(&**node), build_command).await?;
+    if let Some(command) = force_stop_command {
         server.commit(command).await?;
     }
     let eval_create_index = if eval_ids.is_empty() { 0 } else { index };
@@ -81,7 +89,7 @@ pub async fn drain(
 }
 
 /// Builds the drain strategy. An updated drain keeps its start time, but its deadline counts from now.
-fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainStrategy {
+fn build_strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainStrategy {
     let DrainSpec { deadline, ignore_system_jobs } = *spec;
     DrainStrategy {
         deadline,
@@ -92,13 +100,18 @@ fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainSt
 }
 
 /// The node's `LastDrain` metadata for a drain with this status. Times are whole seconds, as in Nomad.
-pub(crate) fn drain_metadata(node: &Node, strategy: Option<&DrainStrategy>, stage: Stage, now: Time) -> DrainMetadata {
+pub(crate) fn drain_metadata(
+    node: &Node,
+    strategy: Option<&DrainStrategy>,
+    status: DrainStatus,
+    now: Time,
+) -> DrainMetadata {
     let truncate = |time: Time| Time(time.0 - time.0.rem_euclid(1_000_000_000));
     let ongoing = node.drain_strategy.as_ref().and(node.last_drain.clone());
     let start_time = node.drain_strategy.as_ref().or(strategy).map_or(now, |strategy| strategy.started_at);
     let last =
         ongoing.unwrap_or_else(|| DrainMetadata { started_at: truncate(start_time), ..DrainMetadata::default() });
-    DrainMetadata { updated_at: truncate(now), status: stage.as_str().to_owned(), ..last }
+    DrainMetadata { updated_at: truncate(now), status: status.as_str().to_owned(), ..last }
 }
 
 #[cfg(test)]
@@ -112,14 +125,14 @@ mod tests {
 
     #[test]
     fn a_changed_drain_keeps_its_start_time_and_gets_a_new_deadline() {
-        let minute = DrainSpec { deadline: Duration::from_secs(60), ignore_system_jobs: false };
-        let first = strategy(None, &minute, at(100));
+        let one_minute = DrainSpec { deadline: Duration::from_secs(60), ignore_system_jobs: false };
+        let first = build_strategy(None, &one_minute, at(100));
         assert_eq!((first.started_at, first.force_deadline), (at(100), at(160)));
-        let second = strategy(Some(&first), &minute, at(130));
+        let second = build_strategy(Some(&first), &one_minute, at(130));
         assert_eq!((second.started_at, second.force_deadline), (at(100), at(190)));
         for deadline in [Duration(0), Duration(-1)] {
             let spec = DrainSpec { deadline, ignore_system_jobs: true };
-            assert_eq!(strategy(None, &spec, at(1)).force_deadline, Time::default(), "{deadline:?}");
+            assert_eq!(build_strategy(None, &spec, at(1)).force_deadline, Time::default(), "{deadline:?}");
         }
     }
 
@@ -127,17 +140,17 @@ mod tests {
     fn drain_metadata_persists_until_the_next_drain_starts() {
         let strategy = DrainStrategy { started_at: at(100), ..DrainStrategy::default() };
         let mut node = Node::default();
-        let started = drain_metadata(&node, Some(&strategy), Stage::Draining, at(100));
+        let started = drain_metadata(&node, Some(&strategy), DrainStatus::Draining, at(100));
         assert_eq!((started.started_at.0, started.status.as_str()), (100_000_000_000, "draining"));
         node.last_drain = Some(DrainMetadata { meta: [("who".into(), "me".into())].into(), ..started });
         node.drain_strategy = Some(strategy);
-        let completed = drain_metadata(&node, None, Stage::Complete, at(130));
+        let completed = drain_metadata(&node, None, DrainStatus::Complete, at(130));
         assert_eq!((completed.started_at.0, completed.updated_at.0), (100_000_000_000, 130_000_000_000));
         assert_eq!((completed.status.as_str(), completed.meta.len()), ("complete", 1));
         node.drain_strategy = None;
         node.last_drain = Some(completed);
-        let again = DrainStrategy { started_at: at(200), ..DrainStrategy::default() };
-        let next = drain_metadata(&node, Some(&again), Stage::Draining, at(200));
+        let second_drain = DrainStrategy { started_at: at(200), ..DrainStrategy::default() };
+        let next = drain_metadata(&node, Some(&second_drain), DrainStatus::Draining, at(200));
         assert_eq!((next.started_at.0, next.meta.len()), (200_000_000_000, 0));
     }
 }

@@ -3,12 +3,12 @@
 use nomadd_model::NodeEvent;
 use nomadd_state::{Command, NodeEventEntry, NodeEvents, Response};
 
-use crate::batch::Batched;
+use crate::batch::BatchWriter;
 
 /// Writes node events.
 pub(crate) struct NodeEventBatch;
 
-impl Batched for NodeEventBatch {
+impl BatchWriter for NodeEventBatch {
     /// The events of one node.
     type Item = Vec<NodeEventEntry>;
     /// The index at which they were committed.
@@ -18,8 +18,8 @@ impl Batched for NodeEventBatch {
     /// In bytes: together with one request of the largest size it is far below the largest log entry.
     const MAX_WEIGHT: usize = 1 << 20;
 
-    fn weigh(item: &Self::Item) -> usize {
-        item.iter().map(|entry| size(&entry.event)).sum()
+    fn weight(item: &Self::Item) -> usize {
+        item.iter().map(|entry| approximate_size(&entry.event)).sum()
     }
 
     fn command(&mut self, items: Vec<Self::Item>) -> (Command, usize) {
@@ -33,7 +33,7 @@ impl Batched for NodeEventBatch {
 }
 
 /// The approximate size of an event in the log, in bytes.
-fn size(event: &NodeEvent) -> usize {
+fn approximate_size(event: &NodeEvent) -> usize {
     let details: usize = event.details.iter().map(|(key, value)| key.len() + value.len()).sum();
     64 + event.message.len() + event.subsystem.len() + details
 }

@@ -28,9 +28,9 @@ const COALESCE_DELAY: Duration = Duration::from_millis(1500);
 /// The inboxes of the subscriptions of a server.
 #[derive(Debug)]
 pub(crate) struct Inboxes {
-    all: Mutex<BTreeMap<NodeId, Vec<Arc<Inbox>>>>,
-    rate: Mutex<Rate>,
-    next: AtomicU64,
+    by_node: Mutex<BTreeMap<NodeId, Vec<Arc<Inbox>>>>,
+    rate: Mutex<MessageRate>,
+    next_id: AtomicU64,
     jobs: EncodedJobs,
     scan_permits: Semaphore,
 }
@@ -40,9 +40,9 @@ impl Default for Inboxes {
         // When thousands of nodes resubscribe at once, half of the threads stay free for API requests.
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
-            all: Mutex::default(),
+            by_node: Mutex::default(),
             rate: Mutex::default(),
-            next: AtomicU64::default(),
+            next_id: AtomicU64::default(),
             jobs: EncodedJobs::default(),
             scan_permits: Semaphore::new((cores / 2).max(1)),
         }
@@ -51,7 +51,7 @@ impl Default for Inboxes {
 
 /// The message rate of the current and the previous second.
 #[derive(Debug, Default)]
-struct Rate {
+struct MessageRate {
     second: i64,
     /// Messages built in this second.
     messages: u64,
@@ -64,46 +64,46 @@ struct Rate {
 /// The changes that a subscription has not read yet.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    number: u64,
-    changed: Mutex<Changed>,
+    id: u64,
+    changes: Mutex<Changes>,
     wake: Notify,
 }
 
 /// The changed allocations, or a request to rescan all.
 #[derive(Debug, Default)]
-pub(crate) struct Changed {
+pub(crate) struct Changes {
     pub(crate) ids: Vec<AllocationId>,
-    pub(crate) everything: bool,
+    pub(crate) needs_rescan: bool,
     /// The state was replaced by a snapshot.
-    pub(crate) replaced: bool,
+    pub(crate) state_replaced: bool,
 }
 
 impl Inbox {
-    fn lock(&self) -> MutexGuard<'_, Changed> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Changes> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, ids: impl Iterator<Item = AllocationId>) {
-        let mut changed = self.lock();
-        if !changed.everything {
-            changed.ids.extend(ids);
-            if changed.ids.len() > MAX_PENDING_CHANGES {
-                (changed.ids, changed.everything) = (Vec::new(), true);
+    fn deliver(&self, ids: impl Iterator<Item = AllocationId>) {
+        let mut changes = self.lock();
+        if !changes.needs_rescan {
+            changes.ids.extend(ids);
+            if changes.ids.len() > MAX_PENDING_CHANGES {
+                (changes.ids, changes.needs_rescan) = (Vec::new(), true);
             }
         }
-        drop(changed);
+        drop(changes);
         self.wake.notify_one();
     }
 
-    fn put_everything(&self) {
-        let mut changed = self.lock();
-        (changed.ids, changed.everything) = (Vec::new(), true);
-        drop(changed);
+    fn request_rescan(&self) {
+        let mut changes = self.lock();
+        (changes.ids, changes.needs_rescan) = (Vec::new(), true);
+        drop(changes);
         self.wake.notify_one();
     }
 
-    fn replace(&self) {
-        self.lock().replaced = true;
+    fn notify_state_replaced(&self) {
+        self.lock().state_replaced = true;
         self.wake.notify_one();
     }
 
@@ -113,23 +113,23 @@ impl Inbox {
     }
 
     /// Takes the changes since the last call, without duplicates.
-    pub(crate) fn take(&self) -> Changed {
-        let mut changed = std::mem::take(&mut *self.lock());
-        changed.ids.sort_unstable();
-        changed.ids.dedup();
-        changed
+    pub(crate) fn take(&self) -> Changes {
+        let mut changes = std::mem::take(&mut *self.lock());
+        changes.ids.sort_unstable();
+        changes.ids.dedup();
+        changes
     }
 }
 
 impl Inboxes {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<Arc<Inbox>>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens an inbox for a node. Read the state afterwards, so that no change is missed.
     pub(crate) fn open(&self, node: NodeId) -> Arc<Inbox> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let inbox = Arc::new(Inbox { number, ..Inbox::default() });
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let inbox = Arc::new(Inbox { id, ..Inbox::default() });
         self.lock().entry(node).or_default().push(Arc::clone(&inbox));
         inbox
     }
@@ -147,37 +147,37 @@ impl Inboxes {
 
     /// Removes the inbox of a subscription that has ended.
     pub(crate) fn close(&self, node: NodeId, inbox: &Inbox) {
-        let mut all = self.lock();
-        let Some(node_entries) = all.get_mut(&node) else { return };
-        node_entries.retain(|open| open.number != inbox.number);
-        if node_entries.is_empty() {
-            all.remove(&node);
+        let mut by_node = self.lock();
+        let Some(node_inboxes) = by_node.get_mut(&node) else { return };
+        node_inboxes.retain(|open| open.id != inbox.id);
+        if node_inboxes.is_empty() {
+            by_node.remove(&node);
         }
     }
 
     /// Delivers changes to the inboxes of their nodes.
-    fn put(&self, assigned: &[(NodeId, AllocationId)]) {
-        let all = self.lock();
+    fn deliver(&self, assigned: &[(NodeId, AllocationId)]) {
+        let by_node = self.lock();
         let mut changes = 0;
-        for node_entries in assigned.chunk_by(|a, b| a.0 == b.0) {
-            let Some((node, _)) = node_entries.first() else { continue };
-            for inbox in all.get(node).into_iter().flatten() {
-                inbox.put(node_entries.iter().map(|(_, id)| *id));
+        for node_changes in assigned.chunk_by(|a, b| a.0 == b.0) {
+            let Some((node, _)) = node_changes.first() else { continue };
+            for inbox in by_node.get(node).into_iter().flatten() {
+                inbox.deliver(node_changes.iter().map(|(_, id)| *id));
                 changes += 1;
             }
         }
         self.rate().changes += changes;
     }
 
-    fn put_everything(&self) {
-        self.lock().values().flatten().for_each(|inbox| inbox.put_everything());
+    fn request_rescan(&self) {
+        self.lock().values().flatten().for_each(|inbox| inbox.request_rescan());
     }
 
-    fn replace(&self) {
-        self.lock().values().flatten().for_each(|inbox| inbox.replace());
+    fn notify_state_replaced(&self) {
+        self.lock().values().flatten().for_each(|inbox| inbox.notify_state_replaced());
     }
 
-    fn rate(&self) -> MutexGuard<'_, Rate> {
+    fn rate(&self) -> MutexGuard<'_, MessageRate> {
         self.rate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -187,7 +187,7 @@ impl Inboxes {
         let mut rate = self.rate();
         if rate.second != second {
             let previous_changes = if second == rate.second + 1 { rate.changes } else { 0 };
-            *rate = Rate { second, previous_changes, ..Rate::default() };
+            *rate = MessageRate { second, previous_changes, ..MessageRate::default() };
         }
         rate.messages += 1;
         if rate.messages.max(rate.previous_changes) > MAX_UNDELAYED_PER_SECOND {
@@ -199,13 +199,13 @@ impl Inboxes {
 }
 
 /// Fills the inboxes until Raft shuts down.
-pub(crate) async fn fill(server: Server) {
+pub(crate) async fn deliver_changes(server: Server) {
     let mut events = server.raft().events();
     loop {
         match events.recv().await {
-            Ok(batch) if batch.replaced => server.inboxes().replace(),
-            Ok(batch) => server.inboxes().put(&batch.assigned),
-            Err(RecvError::Lagged(_)) => server.inboxes().put_everything(),
+            Ok(batch) if batch.state_replaced => server.inboxes().notify_state_replaced(),
+            Ok(batch) => server.inboxes().deliver(&batch.assigned),
+            Err(RecvError::Lagged(_)) => server.inboxes().request_rescan(),
             Err(RecvError::Closed) => return,
         }
     }
@@ -216,42 +216,42 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId([1; 16]);
-    const ONE: AllocationId = AllocationId([5; 16]);
+    const ALLOCATION: AllocationId = AllocationId([5; 16]);
 
     #[test]
     fn changes_reach_every_inbox_of_their_node_and_no_other() {
         let inboxes = Inboxes::default();
-        let (one, two, other) = (inboxes.open(NODE), inboxes.open(NODE), inboxes.open(NodeId([2; 16])));
-        inboxes.put(&[(NODE, ONE), (NODE, AllocationId([6; 16])), (NodeId([3; 16]), ONE)]);
-        assert_eq!((one.take().ids.len(), two.take().ids.len(), other.take().ids.len()), (2, 2, 0));
-        inboxes.close(NODE, &one);
-        inboxes.put(&[(NODE, ONE)]);
-        inboxes.put(&[(NODE, ONE)]);
-        assert_eq!((one.take().ids.len(), two.take().ids.len()), (0, 1), "duplicates are removed");
+        let (first, second, other_node) = (inboxes.open(NODE), inboxes.open(NODE), inboxes.open(NodeId([2; 16])));
+        inboxes.deliver(&[(NODE, ALLOCATION), (NODE, AllocationId([6; 16])), (NodeId([3; 16]), ALLOCATION)]);
+        assert_eq!((first.take().ids.len(), second.take().ids.len(), other_node.take().ids.len()), (2, 2, 0));
+        inboxes.close(NODE, &first);
+        inboxes.deliver(&[(NODE, ALLOCATION)]);
+        inboxes.deliver(&[(NODE, ALLOCATION)]);
+        assert_eq!((first.take().ids.len(), second.take().ids.len()), (0, 1), "duplicates are removed");
     }
 
     #[test]
     fn an_overflowing_inbox_requests_a_rescan() {
         let inboxes = Inboxes::default();
         let inbox = inboxes.open(NODE);
-        (0..=MAX_PENDING_CHANGES).for_each(|_| inboxes.put(&[(NODE, ONE)]));
-        let changed = inbox.take();
-        assert!(changed.everything && changed.ids.is_empty());
-        assert!(!inbox.take().everything);
-        inboxes.put(&[(NODE, ONE)]);
-        inboxes.put_everything();
-        assert!(inbox.take().everything, "changes were missed");
+        (0..=MAX_PENDING_CHANGES).for_each(|_| inboxes.deliver(&[(NODE, ALLOCATION)]));
+        let changes = inbox.take();
+        assert!(changes.needs_rescan && changes.ids.is_empty());
+        assert!(!inbox.take().needs_rescan);
+        inboxes.deliver(&[(NODE, ALLOCATION)]);
+        inboxes.request_rescan();
+        assert!(inbox.take().needs_rescan, "changes were missed");
     }
 
     #[test]
     fn an_inbox_reports_a_replaced_state_despite_later_changes() {
         let inboxes = Inboxes::default();
         let inbox = inboxes.open(NODE);
-        inboxes.replace();
-        (0..=MAX_PENDING_CHANGES).for_each(|_| inboxes.put(&[(NODE, ONE)]));
-        inboxes.put_everything();
-        assert!(inbox.take().replaced);
-        assert!(!inbox.take().replaced);
+        inboxes.notify_state_replaced();
+        (0..=MAX_PENDING_CHANGES).for_each(|_| inboxes.deliver(&[(NODE, ALLOCATION)]));
+        inboxes.request_rescan();
+        assert!(inbox.take().state_replaced);
+        assert!(!inbox.take().state_replaced);
     }
 
     #[test]
@@ -262,7 +262,7 @@ mod tests {
         assert!((0..MAX_UNDELAYED_PER_SECOND).all(|_| inboxes.coalesce_delay(at(7)) == Duration::ZERO));
         assert_eq!(inboxes.coalesce_delay(at(7)), COALESCE_DELAY);
         assert_eq!(inboxes.coalesce_delay(at(8)), Duration::ZERO);
-        (0..=MAX_UNDELAYED_PER_SECOND).for_each(|_| inboxes.put(&[(NODE, ONE)]));
+        (0..=MAX_UNDELAYED_PER_SECOND).for_each(|_| inboxes.deliver(&[(NODE, ALLOCATION)]));
         assert_eq!(
             inboxes.coalesce_delay(at(9)),
             COALESCE_DELAY,

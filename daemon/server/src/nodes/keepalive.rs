@@ -10,11 +10,12 @@ use nomadd_model::{Duration as Span, Node, NodeId, NodeStatus};
 use nomadd_raft::PeerHealth;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Link, LinkEnd, Method, NodeHereRequest, NodeHereResponse, NodeSilentRequest, Reachability, RpcError,
+    Acknowledged, Link, LinkEnd, Method, NodeConnectionRequest, NodeConnectionResponse, NodeUnresponsiveRequest,
+    Reachability, RpcError,
 };
 use nomadd_runtime::TaskKind;
 
-use crate::liveness::{self, Report};
+use crate::liveness::{self, SuspectReason};
 use crate::members::witnesses;
 use crate::nodes::probe;
 use crate::peers::{CONTACT_TIMEOUT, with_timeout};
@@ -39,8 +40,8 @@ const LINK_END_TIMEOUT: Duration = Duration::from_millis(500);
 /// Reports nodes that miss their keepalives. Never returns.
 pub(crate) async fn watch(server: Server) {
     loop {
-        if server.raft().knows_leader() {
-            server.record_leader();
+        if server.raft().has_leader() {
+            server.record_leader_seen();
         }
         let sleep_started = tokio::time::Instant::now();
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -48,48 +49,52 @@ pub(crate) async fn watch(server: Server) {
             server.streams().record_stall();
             continue;
         }
-        let silent = server.streams().take_silent_nodes(MAX_REPORTS_PER_POLL);
-        if silent.is_empty() {
+        let unresponsive = server.streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL);
+        if unresponsive.is_empty() {
             continue;
         }
         let state = server.state();
         server.witnesses().prune(&state);
-        for silent in silent {
-            let is_gone = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
-            if state.node(silent.node).is_none_or(|node| is_gone(node.status)) {
-                server.streams().forget(silent.node);
+        for unresponsive in unresponsive {
+            let is_lost = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
+            if state.node(unresponsive.node).is_none_or(|node| is_lost(node.status)) {
+                server.streams().forget(unresponsive.node);
                 continue;
             }
-            tracing::debug!(node = %silent.node, quiet = ?silent.quiet, end = ?silent.end, "node missed its keepalives");
-            let request = NodeSilentRequest {
-                node_id: silent.node,
-                last_heard: server.now().plus(Span(-i64::try_from(silent.quiet.as_nanos()).unwrap_or(0))),
+            tracing::debug!(node = %unresponsive.node, quiet = ?unresponsive.idle_time, end = ?unresponsive.end, "node missed its keepalives");
+            let request = NodeUnresponsiveRequest {
+                node_id: unresponsive.node,
+                last_contact: server.now().plus(Span(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),
                 // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
                 // the grace period, unless the nodes that probe it indirectly (`witnesses`) cannot reach it either.
-                closed: silent.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(silent.node),
+                closed: unresponsive.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(unresponsive.node),
             };
-            if request.closed && silent.end != Some(LinkEnd::Closed) && server.witnesses().has_observers(silent.node) {
-                let (server, confirmed) = (server.clone(), NodeSilentRequest { closed: false, ..request.clone() });
+            if request.closed
+                && unresponsive.end != Some(LinkEnd::Closed)
+                && server.witnesses().has_observers(unresponsive.node)
+            {
+                let (server, confirmed) =
+                    (server.clone(), NodeUnresponsiveRequest { closed: false, ..request.clone() });
                 server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
-                    if witnesses::confirm_silence(&server, confirmed.node_id).await {
+                    if witnesses::confirm_unreachable(&server, confirmed.node_id).await {
                         tracing::debug!(node = %confirmed.node_id, "witnesses cannot reach the unresponsive node either");
-                        report(&server, confirmed);
+                        report_to_leader(&server, confirmed);
                     }
                 });
             }
-            report(&server, request);
+            report_to_leader(&server, request);
         }
     }
 }
 
 /// Reports an unresponsive node to the leader. A lost report is harmless, because it is repeated every second.
-fn report(server: &Server, request: NodeSilentRequest) {
-    if server.leads() {
+fn report_to_leader(server: &Server, request: NodeUnresponsiveRequest) {
+    if server.is_leader() {
         return mark_suspect(server, &request);
     }
     let Ok(leader) = server.leader_connection() else { return };
     server.runtime().tasks.spawn(TaskKind::Request, async move {
-        drop(with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request)).await);
+        drop(with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, Method::NodeUnresponsive, &request)).await);
     });
 }
 
@@ -103,7 +108,7 @@ pub(crate) async fn watch_unconnected(server: Server) {
         // Require two scans in a row, because a node may just be moving to another server.
         for node_id in previous.intersection(&unconnected).copied() {
             let closed = !server.streams().is_reachable(node_id);
-            mark_suspect(&server, &NodeSilentRequest { node_id, closed, ..NodeSilentRequest::default() });
+            mark_suspect(&server, &NodeUnresponsiveRequest { node_id, closed, ..NodeUnresponsiveRequest::default() });
         }
         previous = unconnected;
     }
@@ -113,15 +118,19 @@ pub(crate) async fn watch_unconnected(server: Server) {
 async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     let local_id = server.raft().id();
     let is_in_contact =
-        |peer: &PeerHealth| peer.id != local_id && peer.last_contact.is_some_and(|span| span < CONTACT_TIMEOUT);
+        |peer: &PeerHealth| peer.id != local_id && peer.last_contact.is_some_and(|elapsed| elapsed < CONTACT_TIMEOUT);
     let grace_index = server.outage_grace_index();
     let mut connected: BTreeSet<NodeId> = server.streams().live_nodes().into_iter().collect();
-    for peer in server.raft().health().into_iter().filter(is_in_contact) {
+    for peer in server.raft().peer_health().into_iter().filter(is_in_contact) {
         let connection = server.dial(&peer.server.address).ok()?;
-        let request = NodeHereRequest { all: true, awaited: grace_index, ..NodeHereRequest::default() };
-        let rpc = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-        let response = with_timeout(RPC_TIMEOUT, rpc).await.ok().filter(|response| response.told_all)?;
-        connected.extend(response.heard);
+        let request = NodeConnectionRequest {
+            list_all: true,
+            reconnect_grace_index: grace_index,
+            ..NodeConnectionRequest::default()
+        };
+        let rpc = call::<_, NodeConnectionResponse>(&*connection, Method::NodeConnection, &request);
+        let response = with_timeout(RPC_TIMEOUT, rpc).await.ok().filter(|response| response.has_node_list)?;
+        connected.extend(response.connected_nodes);
     }
     let state = server.state();
     let is_unconnected = |node: &&Arc<Node>| {
@@ -138,49 +147,49 @@ async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
 /// The probe is retried, because a packet may be lost or this server may be busy. Only a fast response counts: a host
 /// with high latency, as over a satellite link, would otherwise look dead whenever it misses a few keepalives.
 pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
-    let mut pause = MIN_PROBE_BACKOFF;
+    let mut backoff = MIN_PROBE_BACKOFF;
     loop {
         let address = server.state().node(node).map(|node| node.http_addr.clone()).unwrap_or_default();
         let probed = tokio::time::timeout(probe::MIN_PROBE_TIMEOUT, server.probe(&address)).await;
-        let reach = probed.unwrap_or(Reachability::Silent);
-        server.streams().set_reachability(node, reach);
-        if reach == Reachability::Answers || address.is_empty() {
+        let reachability = probed.unwrap_or(Reachability::Unresponsive);
+        server.streams().set_reachability(node, reachability);
+        if reachability == Reachability::Responsive || address.is_empty() {
             return;
         }
         witnesses::find_observers(server, node).await;
-        tokio::time::sleep(pause + server.runtime().seeds.jitter(pause / 4)).await;
-        pause = (pause * 3).min(MAX_PROBE_BACKOFF);
+        tokio::time::sleep(backoff + server.runtime().seeds.jitter(backoff / 4)).await;
+        backoff = (backoff * 3).min(MAX_PROBE_BACKOFF);
     }
 }
 
 /// Handles the end of a node's control stream.
-pub(crate) async fn handle_stream_end(server: &Server, node: NodeId, number: u64, link: Link) {
-    if !server.streams().close(node, number) {
+pub(crate) async fn handle_stream_end(server: &Server, node: NodeId, stream_id: u64, link: Link) {
+    if !server.streams().close(node, stream_id) {
         return;
     }
     // If the connection stays open, the node has only closed the stream to move to another server.
-    if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.ended()).await {
-        let quiet = if end == LinkEnd::Silent { link.quiet() } else { Duration::ZERO };
-        server.streams().record_disconnect(node, end, quiet);
+    if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.wait_for_end()).await {
+        let idle_time = if end == LinkEnd::Unresponsive { link.idle_time() } else { Duration::ZERO };
+        server.streams().record_disconnect(node, end, idle_time);
     }
 }
 
 /// Marks a reported node as suspect on the leader.
-pub(crate) fn mark_suspect(server: &Server, request: &NodeSilentRequest) {
-    let NodeSilentRequest { node_id, last_heard: _, closed } = *request;
+pub(crate) fn mark_suspect(server: &Server, request: &NodeUnresponsiveRequest) {
+    let NodeUnresponsiveRequest { node_id, last_contact: _, closed } = *request;
     let (state, now) = (server.state(), server.now());
     let Some(node) = state.node(node_id).filter(|node| node.status != NodeStatus::Down) else { return };
     let heartbeats = &server.config().heartbeats;
-    let gets_grace = closed || liveness::is_announced(node, heartbeats, now);
-    let report = if gets_grace { Report::Closed } else { Report::Silent };
+    let gets_grace = closed || liveness::has_announced_shutdown(node, heartbeats, now);
+    let reason = if gets_grace { SuspectReason::StreamClosed } else { SuspectReason::MissedKeepalives };
     let grace_period = liveness::grace_period(node, heartbeats, now);
-    server.liveness().suspects().report(node_id, report, grace_period, server.monotonic_now());
+    server.liveness().suspects().report(node_id, reason, grace_period, server.monotonic_now());
     server.liveness_wake().notify_one();
 }
 
 /// Handles another server's report.
-pub(crate) fn handle_report(server: &Server, request: &NodeSilentRequest) -> Result<Acknowledged, RpcError> {
-    if !server.leads() {
+pub(crate) fn handle_report(server: &Server, request: &NodeUnresponsiveRequest) -> Result<Acknowledged, RpcError> {
+    if !server.is_leader() {
         return Err(RpcError::NoLeader);
     }
     mark_suspect(server, request);
@@ -198,22 +207,22 @@ mod tests {
 
     /// Simulated hosts that all respond; those in 10.9.0.0 have high latency.
     #[derive(Debug)]
-    struct Hosts;
+    struct FakeHosts;
 
     #[async_trait]
-    impl Dial for Hosts {
+    impl Dial for FakeHosts {
         fn dial(&self, _: &str) -> Arc<dyn Connection> {
             unreachable!("there is only one server")
         }
         async fn probe(&self, address: &str) -> Reachability {
             tokio::time::sleep(Duration::from_millis(if address.starts_with("10.9.") { 650 } else { 50 })).await;
-            Reachability::Answers
+            Reachability::Responsive
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_host_with_high_latency_does_not_count_as_reachable() {
-        let (_directory, server) = testing::open(|_, config| config.dial = Some(Arc::new(Hosts))).await;
+        let (_directory, server) = testing::open_server(|_, config| config.dialer = Some(Arc::new(FakeHosts))).await;
         for (id, address, is_reachable) in [([1; 16], "10.0.0.7:4646", true), ([2; 16], "10.9.0.7:4646", false)] {
             let node = Arc::new(Node { id: NodeId(id), http_addr: address.into(), ..Node::default() });
             let register = NodeRegister { node, ..NodeRegister::default() };

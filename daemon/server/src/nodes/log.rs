@@ -4,7 +4,7 @@ use nomadd_model::{Node, NodeStatus};
 
 /// Logs that a node registered or reported a new status itself. `old` is `None` for a new node.
 pub(crate) fn status_reported(node: &Node, old: Option<NodeStatus>, new: NodeStatus) {
-    if let Some(message) = message(old, new) {
+    if let Some(message) = transition_message(old, new) {
         tracing::info!(node = %node.id, name = %node.name, datacenter = %node.datacenter, "{message}");
     }
 }
@@ -14,7 +14,7 @@ pub(crate) fn removed(node: &Node, reason: &str) {
     tracing::info!(node = %node.id, name = %node.name, reason, "node removed");
 }
 
-fn message(old: Option<NodeStatus>, new: NodeStatus) -> Option<&'static str> {
+fn transition_message(old: Option<NodeStatus>, new: NodeStatus) -> Option<&'static str> {
     match (old, new) {
         (None, _) => Some("node joined"),
         (Some(old), new) if old == new => None,
@@ -29,12 +29,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joining_leaving_and_rejoining_are_one_line_each() {
+    fn join_leave_and_rejoin_are_each_logged_once() {
         use NodeStatus::{Disconnected, Down, Initializing, Ready};
-        let life = [Initializing, Ready, Ready, Down, Initializing, Ready];
-        let before = std::iter::once(None).chain(life.map(Some));
-        let lines: Vec<_> = before.zip(life).filter_map(|(old, new)| message(old, new)).collect();
+        let statuses = [Initializing, Ready, Ready, Down, Initializing, Ready];
+        let previous_statuses = std::iter::once(None).chain(statuses.map(Some));
+        let lines: Vec<_> =
+            previous_statuses.zip(statuses).filter_map(|(old, new)| transition_message(old, new)).collect();
         assert_eq!(lines, ["node joined", "node left", "node rejoined"]);
-        assert_eq!(message(Some(Disconnected), Ready), Some("node rejoined"));
+        assert_eq!(transition_message(Some(Disconnected), Ready), Some("node rejoined"));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nomadd_model::{NodeId, NodeStatus, Text};
 use nomadd_rpc::connection::call;
-use nomadd_rpc::{Method, NodeHereRequest, NodeHereResponse, Reachability, RpcError};
+use nomadd_rpc::{Method, NodeConnectionRequest, NodeConnectionResponse, Reachability, RpcError};
 use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use tokio::sync::mpsc;
@@ -36,47 +36,48 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
         return ProbeResult::Connected;
     }
     let address: Text = server.state().node(id).map_or_else(Text::default, |node| node.http_addr.as_str().into());
-    let others: Vec<_> = server.peer_servers().into_iter().take(MAX_PEERS).collect();
+    let peers: Vec<_> = server.peer_servers().into_iter().take(MAX_PEERS).collect();
     let (sender, mut results) = mpsc::channel(MAX_PEERS + 1);
-    for other in others {
+    for peer in peers {
         let (server, sender, address) = (server.clone(), sender.clone(), address.clone());
         server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
-            let Ok(connection) = server.dial(&other.address) else { return };
-            let request = NodeHereRequest { node_id: id, probe: address, ..NodeHereRequest::default() };
-            let rpc = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
+            let Ok(connection) = server.dial(&peer.address) else { return };
+            let request =
+                NodeConnectionRequest { node_id: id, probe_address: address, ..NodeConnectionRequest::default() };
+            let rpc = call::<_, NodeConnectionResponse>(&*connection, Method::NodeConnection, &request);
             let Ok(response) = with_timeout(PEER_PROBE_TIMEOUT, rpc).await else { return };
-            let verdict = match (response.here && response.silent_since.0 == 0, &*response.reach) {
+            let result = match (response.connected && response.unresponsive_since.0 == 0, &*response.reachability) {
                 (true, _) => ProbeResult::Connected,
-                (false, "answers") => ProbeResult::Answers,
-                (false, "refuses") => ProbeResult::Refuses,
-                (false, _) => ProbeResult::Silent,
+                (false, "answers") => ProbeResult::Accepted,
+                (false, "refuses") => ProbeResult::Refused,
+                (false, _) => ProbeResult::NoResponse,
             };
             // The caller may already have returned.
-            let _ignored = sender.try_send(verdict);
+            let _ignored = sender.try_send(result);
         });
     }
     let (task_server, local_sender) = (server.clone(), sender);
     server.runtime().tasks.spawn(TaskKind::Request, async move {
-        let verdict = match probe_host(&task_server, &address).await {
-            Reachability::Answers => ProbeResult::Answers,
-            Reachability::Refuses => ProbeResult::Refuses,
-            Reachability::Silent | Reachability::Unknown => ProbeResult::Silent,
+        let result = match probe_host(&task_server, &address).await {
+            Reachability::Responsive => ProbeResult::Accepted,
+            Reachability::PortClosed => ProbeResult::Refused,
+            Reachability::Unresponsive | Reachability::Unknown => ProbeResult::NoResponse,
         };
-        let _ignored = local_sender.try_send(verdict);
+        let _ignored = local_sender.try_send(result);
     });
-    let mut best = ProbeResult::Silent;
-    while let Some(verdict) = results.recv().await {
-        match verdict {
+    let mut best = ProbeResult::NoResponse;
+    while let Some(result) = results.recv().await {
+        match result {
             ProbeResult::Connected => return ProbeResult::Connected,
-            ProbeResult::Answers => best = ProbeResult::Answers,
-            ProbeResult::Refuses if best == ProbeResult::Silent => best = ProbeResult::Refuses,
-            ProbeResult::Refuses | ProbeResult::Silent => {}
+            ProbeResult::Accepted => best = ProbeResult::Accepted,
+            ProbeResult::Refused if best == ProbeResult::NoResponse => best = ProbeResult::Refused,
+            ProbeResult::Refused | ProbeResult::NoResponse => {}
         }
     }
     match best {
         // The node may have reconnected during the probe.
         _ if server.streams().is_live(id) => ProbeResult::Connected,
-        ProbeResult::Answers if shares_address(&server.state(), id) => ProbeResult::Refuses,
+        ProbeResult::Accepted if shares_address(&server.state(), id) => ProbeResult::Refused,
         best => best,
     }
 }
@@ -84,40 +85,50 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
 /// Whether another ready node has this node's address, in which case a response there does not prove that this one is
 /// alive.
 fn shares_address(state: &State, id: NodeId) -> bool {
-    state.node(id).is_some_and(|known| {
+    state.node(id).is_some_and(|target| {
         let mut others = state.nodes().filter(|node| node.id != id && node.status == NodeStatus::Ready);
-        others.any(|node| node.http_addr == known.http_addr)
+        others.any(|node| node.http_addr == target.http_addr)
     })
 }
 
-/// Handles another server's `NodeHere` request, which asks whether this server has a stream from a node.
+/// Handles another server's `NodeConnection` request, which asks whether this server has a stream from a node.
 ///
-/// With `all`, the response lists every node with a live stream instead (`heard`), and `told_all` marks that list as complete.
-pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<NodeHereResponse, RpcError> {
-    let NodeHereRequest { node_id, probe, all, awaited: grace_index } = request;
-    if all {
-        server.outage_tracker().end(grace_index, server.monotonic_now());
-        return Ok(NodeHereResponse {
-            heard: server.streams().live_nodes(),
-            told_all: true,
-            ..NodeHereResponse::default()
+/// With `list_all`, the response lists every node with a live stream instead (`connected_nodes`), and `has_node_list` marks that list as complete.
+pub(crate) async fn handle_peer_query(
+    server: &Server,
+    request: NodeConnectionRequest,
+) -> Result<NodeConnectionResponse, RpcError> {
+    let NodeConnectionRequest { node_id, probe_address, list_all, reconnect_grace_index: grace_index } = request;
+    if list_all {
+        server.outage_tracker().end_outage(grace_index, server.monotonic_now());
+        return Ok(NodeConnectionResponse {
+            connected_nodes: server.streams().live_nodes(),
+            has_node_list: true,
+            ..NodeConnectionResponse::default()
         });
     }
-    let respond = |reach: &str| {
-        let quiet = server.streams().quiet(node_id);
-        let silent_since = match quiet.filter(|_| !server.streams().is_live(node_id)) {
-            Some(quiet) => server.now().plus(nomadd_model::Duration(-i64::try_from(quiet.as_nanos()).unwrap_or(1))),
+    let respond = |reachability: &str| {
+        let idle_time = server.streams().idle_time(node_id);
+        let unresponsive_since = match idle_time.filter(|_| !server.streams().is_live(node_id)) {
+            Some(idle_time) => {
+                server.now().plus(nomadd_model::Duration(-i64::try_from(idle_time.as_nanos()).unwrap_or(1)))
+            }
             None => nomadd_model::Time(0),
         };
-        NodeHereResponse { here: quiet.is_some(), silent_since, reach: reach.into(), ..NodeHereResponse::default() }
+        NodeConnectionResponse {
+            connected: idle_time.is_some(),
+            unresponsive_since,
+            reachability: reachability.into(),
+            ..NodeConnectionResponse::default()
+        }
     };
-    if probe.is_empty() || server.streams().is_live(node_id) {
+    if probe_address.is_empty() || server.streams().is_live(node_id) {
         return Ok(respond(""));
     }
-    Ok(respond(match probe_host(server, &probe).await {
-        Reachability::Answers => "answers",
-        Reachability::Refuses => "refuses",
-        Reachability::Silent => "silent",
+    Ok(respond(match probe_host(server, &probe_address).await {
+        Reachability::Responsive => "answers",
+        Reachability::PortClosed => "refuses",
+        Reachability::Unresponsive => "silent",
         Reachability::Unknown => "",
     }))
 }
@@ -125,25 +136,25 @@ pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<N
 /// Makes several overlapping connection attempts to a host. The first that is accepted or refused decides.
 pub(crate) async fn probe_host(server: &Server, address: &str) -> Reachability {
     let (sender, mut results) = mpsc::channel(PROBE_OFFSETS.len());
-    for wait in PROBE_OFFSETS {
+    for offset in PROBE_OFFSETS {
         let (server, sender, address) = (server.clone(), sender.clone(), address.to_owned());
         server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
-            tokio::time::sleep(wait).await;
+            tokio::time::sleep(offset).await;
             if sender.is_closed() {
                 return;
             }
-            let reach = tokio::time::timeout(PROBE_TIMEOUT - wait, server.probe(&address))
+            let reachability = tokio::time::timeout(PROBE_TIMEOUT - offset, server.probe(&address))
                 .await
-                .unwrap_or(Reachability::Silent);
-            let _ignored = sender.try_send(reach);
+                .unwrap_or(Reachability::Unresponsive);
+            let _ignored = sender.try_send(reachability);
         });
     }
     drop(sender);
     let mut best = Reachability::Unknown;
-    while let Some(reach) = results.recv().await {
-        match reach {
-            Reachability::Answers | Reachability::Refuses => return reach,
-            Reachability::Silent => best = Reachability::Silent,
+    while let Some(reachability) = results.recv().await {
+        match reachability {
+            Reachability::Responsive | Reachability::PortClosed => return reachability,
+            Reachability::Unresponsive => best = Reachability::Unresponsive,
             Reachability::Unknown => {}
         }
     }

@@ -7,12 +7,12 @@ use nomadd_state::{Command, NodeEventEntry, NodeRegister, NodeStatusSet};
 
 use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
-use crate::liveness::flap_hold;
-use crate::nodes::{duplicate_id, event, log, write};
+use crate::liveness::flap_hold_down;
+use crate::nodes::{commit_node_change, duplicate_id, log, new_event};
 use crate::server::Server;
 
 /// The shortest heartbeat TTL for a node that is kept down although it sends heartbeats.
-const MIN_HOLD: Duration = Duration::from_millis(500);
+const MIN_HOLD_DOWN: Duration = Duration::from_millis(500);
 /// How long a reconnected node may take to report its allocations. This exceeds the clients' retry interval.
 const RECONNECT_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The heartbeat deadline while a node's request is being committed. A slow disk may take half a minute, and on a full
@@ -21,45 +21,46 @@ const COMMIT_GRACE: Duration = Duration::from_secs(60);
 
 /// Registers a node or updates it. Returns the index and the heartbeat TTL.
 pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) -> EndpointResult<(u64, Duration)> {
-    check(server, &node, secret)?;
+    validate_registration(server, &node, secret)?;
     duplicate_id::reject_duplicate(server, &node).await?;
     if node.node_pool.is_empty() {
         node.node_pool = "default".into();
     }
-    crate::node_pools::check_node(&node.node_pool).map_err(EndpointError::bad_request)?;
+    crate::node_pools::check_node_may_register(&node.node_pool).map_err(EndpointError::bad_request)?;
     node.computed_class = nomadd_state::class::computed_class(&node).into();
     // Record the heartbeat before reading the state, as in `heartbeat`.
     server.record_heartbeat(node.id);
     let state = server.state();
     let old = state.node(node.id);
-    let hold = old.and_then(|old| remaining_hold(server, old));
-    if let Some(old) = old.filter(|_| hold.is_some()) {
+    let hold_down = old.and_then(|old| remaining_hold_down(server, old));
+    if let Some(old) = old.filter(|_| hold_down.is_some()) {
         node.status = old.status;
     }
-    let changed = old.is_none_or(|old| differs(old, &node));
+    let changed = old.is_none_or(|old| has_changed(old, &node));
     let id = node.id;
     if changed {
         server.liveness().extend_deadline(id, COMMIT_GRACE, server.monotonic_now());
         let node = Arc::new(node);
         let affected_node = needs_evaluation(old.map(AsRef::as_ref), &node).then_some(&*node);
-        let change = |evaluations| Command::NodeRegister(NodeRegister { node: node.clone(), secret, evaluations });
-        write(server, affected_node, change).await?;
+        let build_command =
+            |evaluations| Command::NodeRegister(NodeRegister { node: node.clone(), secret, evaluations });
+        commit_node_change(server, affected_node, build_command).await?;
         log::status_reported(&node, old.map(|old| old.status), node.status);
     }
     let ttl = server.record_heartbeat(id);
-    Ok((server.state().index(), hold.map_or(ttl, |hold| hold.min(ttl))))
+    Ok((server.state().index(), hold_down.map_or(ttl, |hold_down| hold_down.min(ttl))))
 }
 
 /// How much longer a down or disconnected node keeps that status despite its heartbeats, because it is flapping or has
 /// unreported batch work.
-fn remaining_hold(server: &Server, node: &Node) -> Option<Duration> {
+fn remaining_hold_down(server: &Server, node: &Node) -> Option<Duration> {
     if !is_down_or_disconnected(node) {
         return None;
     }
     // A disconnected node is never kept down for flapping, so that its allocations resume as soon as it reconnects.
-    let flaps = flap_hold(node, server.now()).filter(|_| node.status == NodeStatus::Down);
-    let remaining = flaps.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD))?;
-    Some(remaining.max(MIN_HOLD))
+    let flap_remaining = flap_hold_down(node, server.now()).filter(|_| node.status == NodeStatus::Down);
+    let remaining = flap_remaining.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD_DOWN))?;
+    Some(remaining.max(MIN_HOLD_DOWN))
 }
 
 fn is_down_or_disconnected(node: &Node) -> bool {
@@ -70,10 +71,10 @@ fn is_down_or_disconnected(node: &Node) -> bool {
 /// completed meanwhile, and would run again if the node became ready first.
 fn has_unreported_batch_work(server: &Server, id: NodeId) -> bool {
     let state = server.state();
-    let is_unreported = state.allocations_by_node(id).any(|found| {
-        found.client_status == ClientStatus::Lost
-            && found.next_allocation.is_none()
-            && state.job(&found.namespace, &found.job_id).is_some_and(|job| job.kind.is_batch() && !job.stop)
+    let is_unreported = state.allocations_by_node(id).any(|allocation| {
+        allocation.client_status == ClientStatus::Lost
+            && allocation.next_allocation.is_none()
+            && state.job(&allocation.namespace, &allocation.job_id).is_some_and(|job| job.kind.is_batch() && !job.stop)
     });
     is_unreported && server.liveness().time_since_reconnect(id, server.monotonic_now()) < RECONNECT_REPORT_TIMEOUT
 }
@@ -92,18 +93,18 @@ pub(crate) async fn heartbeat(
     let ttl = server.record_heartbeat(id);
     let state = server.state();
     let Some(node) = state.node(id) else { return Ok(None) };
-    if let Some(remaining) = remaining_hold(server, node).filter(|_| status == NodeStatus::Ready) {
+    if let Some(remaining) = remaining_hold_down(server, node).filter(|_| status == NodeStatus::Ready) {
         return Ok(Some((state.index(), remaining.min(ttl))));
     }
     if node.status != status && matches!(status, NodeStatus::Ready | NodeStatus::Initializing | NodeStatus::Down) {
         server.liveness().extend_deadline(id, COMMIT_GRACE, server.monotonic_now());
         let has_reconnected = is_down_or_disconnected(node) && status == NodeStatus::Ready;
-        let event = has_reconnected.then(|| event(server, "Cluster", "Node reregistered by heartbeat"));
+        let event = has_reconnected.then(|| new_event(server, "Cluster", "Node reregistered by heartbeat"));
         let affected_node = evaluation::status_affects_scheduling(node.status, status).then_some(&**node);
-        let change = |evaluations| {
+        let build_command = |evaluations| {
             Command::NodeStatus(NodeStatusSet { id, status, event, evaluations, ..NodeStatusSet::default() })
         };
-        write(server, affected_node, change).await?;
+        commit_node_change(server, affected_node, build_command).await?;
         log::status_reported(node, Some(node.status), status);
     }
     if status == NodeStatus::Down {
@@ -134,8 +135,8 @@ pub(crate) async fn append_events(server: &Server, id: NodeId, events: Vec<NodeE
     server.node_events().write(events).await
 }
 
-fn check(server: &Server, node: &Node, secret: SecretId) -> EndpointResult<()> {
-    let missing = |what: &str| EndpointError::bad_request(format!("missing {what} for client registration"));
+fn validate_registration(server: &Server, node: &Node, secret: SecretId) -> EndpointResult<()> {
+    let missing = |field: &str| EndpointError::bad_request(format!("missing {field} for client registration"));
     if node.id.is_none() {
         return Err(missing("node ID"));
     }
@@ -149,13 +150,13 @@ fn check(server: &Server, node: &Node, secret: SecretId) -> EndpointResult<()> {
         return Err(missing("node name"));
     }
     match server.state().node_secret(node.id) {
-        Some(known) if known != secret => Err(EndpointError::new(403, "node secret ID does not match")),
+        Some(stored) if stored != secret => Err(EndpointError::new(403, "node secret ID does not match")),
         _ => Ok(()),
     }
 }
 
 /// Whether a registration changes anything. Fields that servers own are ignored.
-fn differs(old: &Node, new: &Node) -> bool {
+fn has_changed(old: &Node, new: &Node) -> bool {
     let without_server_fields = |node: &Node| Node {
         create_index: 0,
         modify_index: 0,

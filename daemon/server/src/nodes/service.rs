@@ -13,7 +13,7 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::CommandSet;
 use tokio::sync::mpsc;
 
-use super::updates::{Report, Stored};
+use super::updates::{CommittedReport, NodeReport};
 use super::{duplicate_id, registration, subscription};
 use crate::error::EndpointError;
 use crate::server::Server;
@@ -31,7 +31,7 @@ impl NodeService {
 
     fn authenticate(&self, id: NodeId, secret: SecretId) -> Result<(), RpcError> {
         match self.0.state().node_secret(id) {
-            Some(known) if known == secret => Ok(()),
+            Some(stored) if stored == secret => Ok(()),
             Some(_) => Err(RpcError::Refused(format!("node {id} failed to authenticate: its secret does not match"))),
             None => Err(RpcError::Refused(format!("node {id} is not registered: register first"))),
         }
@@ -51,37 +51,37 @@ fn rpc_error(error: EndpointError) -> RpcError {
 impl Service for NodeService {
     async fn call(&self, _: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         metrics::counter!("nomad.nomad.rpc.request").increment(1);
-        if !self.0.leads() {
+        if !self.0.is_leader() {
             return Err(RpcError::NoLeader);
         }
         let response = match method {
             Method::NodeRegister => {
                 let NodeRegisterRequest { node, secret } = decode(request)?;
                 let id = node.id;
-                let registered = Box::pin(registration::register(&self.0, node, SecretId(secret.0)));
-                let (index, heartbeat_ttl) = registered.await.map_err(rpc_error)?;
+                let registering = Box::pin(registration::register(&self.0, node, SecretId(secret.0)));
+                let (index, heartbeat_ttl) = registering.await.map_err(rpc_error)?;
                 encode(&NodeRegisterResponse {
                     index,
                     heartbeat_ttl,
-                    reported: self.0.state().last_update_sequence(id),
+                    last_sequence: self.0.state().last_update_sequence(id),
                 })?
             }
             Method::NodeHeartbeat => {
                 let NodeHeartbeatRequest { node_id, secret, status } = decode(request)?;
-                let unknown = NodeHeartbeatResponse { unknown: true, ..NodeHeartbeatResponse::default() };
+                let unknown = NodeHeartbeatResponse { node_unknown: true, ..NodeHeartbeatResponse::default() };
                 if self.0.state().node(node_id).is_none() {
                     return Ok(encode(&unknown)?);
                 }
                 self.authenticate(node_id, SecretId(secret.0))?;
-                let received = Box::pin(registration::heartbeat(&self.0, node_id, status)).await.map_err(rpc_error)?;
-                encode(&received.map_or(unknown, |(index, heartbeat_ttl)| NodeHeartbeatResponse {
+                let accepted = Box::pin(registration::heartbeat(&self.0, node_id, status)).await.map_err(rpc_error)?;
+                encode(&accepted.map_or(unknown, |(index, heartbeat_ttl)| NodeHeartbeatResponse {
                     index,
                     heartbeat_ttl,
-                    unknown: false,
+                    node_unknown: false,
                 }))?
             }
             Method::NodeUpdateAllocations => {
-                let NodeAllocationUpdateRequest { node_id, secret, updates, number } = decode(request)?;
+                let NodeAllocationUpdateRequest { node_id, secret, updates, sequence } = decode(request)?;
                 self.authenticate(node_id, SecretId(secret.0))?;
                 // Another server may have sent the node an allocation that this one has not applied yet. Its update
                 // must not be dropped as unknown.
@@ -91,7 +91,7 @@ impl Service for NodeService {
                 if unknown {
                     self.0.barrier().await.map_err(rpc_error)?;
                 }
-                let report = Report { node_id, updates, number };
+                let report = NodeReport { node_id, updates, sequence };
                 // Decide this before the commit: the report proves nothing about a node that went down during it.
                 let has_reconnected =
                     !report.is_stale(&self.0.state()) && registration::is_out_of_contact(&self.0, node_id);
@@ -99,14 +99,15 @@ impl Service for NodeService {
                 if has_services {
                     self.0.await_command_set(CommandSet::SECOND).await;
                 }
-                let Stored { index, is_downgraded } = self.0.client_updates().write(report).await.map_err(rpc_error)?;
+                let CommittedReport { index, is_downgraded } =
+                    self.0.client_updates().write(report).await.map_err(rpc_error)?;
                 if has_reconnected {
                     // Only after the commit, or finished work would run again because the node became ready first.
                     Box::pin(registration::mark_ready(&self.0, node_id)).await;
                 }
                 encode(&NodeAllocationUpdateResponse {
                     index,
-                    reported: self.0.state().last_update_sequence(node_id),
+                    last_sequence: self.0.state().last_update_sequence(node_id),
                     services_deferred: has_services && is_downgraded,
                 })?
             }
@@ -144,14 +145,14 @@ impl Service for NodeService {
         if method != Method::NodeAllocations {
             return Err(RpcError::Refused(format!("{method:?} is a call, not a subscription")));
         }
-        let NodeAllocationsRequest { node_id, secret, lean, address, known } = decode(request)?;
+        let NodeAllocationsRequest { node_id, secret, deduplicate_jobs, address, known_allocations } = decode(request)?;
         // A lagging or partitioned server could make a node run allocations that were stopped long ago.
         self.0.catch_up().await?;
         self.authenticate(node_id, SecretId(secret.0))?;
         if duplicate_id::is_other_agent(&self.0.state(), node_id, &address) {
             return Err(RpcError::Refused(format!("node {node_id} is not the agent at {address}: register first")));
         }
-        let push = subscription::push(self.0.clone(), node_id, address, lean, known, updates);
+        let push = subscription::push(self.0.clone(), node_id, address, deduplicate_jobs, known_allocations, updates);
         self.0.runtime().tasks.spawn(TaskKind::ClientStream, push);
         Ok(())
     }

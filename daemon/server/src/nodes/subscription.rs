@@ -15,7 +15,7 @@ use nomadd_state::State;
 use tokio::sync::mpsc;
 
 use super::duplicate_id;
-use super::inbox::{Changed, Inbox};
+use super::inbox::{Changes, Inbox};
 use crate::server::Server;
 
 /// This many allocations always fit into one message.
@@ -32,7 +32,7 @@ struct SentVersion {
 }
 
 impl SentVersion {
-    fn of(allocation: &Allocation) -> Self {
+    fn from_allocation(allocation: &Allocation) -> Self {
         Self {
             modify_index: allocation.alloc_modify_index,
             job_create_index: allocation.job_create_index,
@@ -44,7 +44,7 @@ impl SentVersion {
 /// The subscription of one node.
 struct Subscriber<'s> {
     server: &'s Server,
-    id: NodeId,
+    node_id: NodeId,
     /// The address of the agent's HTTP API.
     address: Text,
     lean: bool,
@@ -57,18 +57,18 @@ struct Subscriber<'s> {
 /// message form without placement metrics and repeated jobs, and `known` lists the allocations that the node has.
 pub(super) async fn push(
     server: Server,
-    id: NodeId,
+    node_id: NodeId,
     address: Text,
     lean: bool,
     known: Vec<KnownAllocation>,
     updates: mpsc::Sender<Vec<u8>>,
 ) {
-    let inbox = server.inboxes().open(id);
-    let subscriber = Subscriber { server: &server, id, address, lean, sent: BTreeMap::new(), is_truncated: false };
+    let inbox = server.inboxes().open(node_id);
+    let subscriber = Subscriber { server: &server, node_id, address, lean, sent: BTreeMap::new(), is_truncated: false };
     if let Err(error) = subscriber.run(known, &inbox, updates).await {
-        tracing::error!(node = %id, %error, "failed to send a node its allocations");
+        tracing::error!(node = %node_id, %error, "failed to send a node its allocations");
     }
-    server.inboxes().close(id, &inbox);
+    server.inboxes().close(node_id, &inbox);
 }
 
 impl Subscriber<'_> {
@@ -78,7 +78,7 @@ impl Subscriber<'_> {
         inbox: &Inbox,
         updates: mpsc::Sender<Vec<u8>>,
     ) -> Result<(), CodecError> {
-        let mut message = self.all(known).await?;
+        let mut message = self.initial_message(known).await?;
         loop {
             // Check this even without changes. The superseded agent resubscribes, is rejected, and closes its control
             // stream, which would otherwise make it look connected when another agent registers.
@@ -101,53 +101,57 @@ impl Subscriber<'_> {
                 }
             }
             // Take the changes before reading the state, so that the state contains them all.
-            let changed = inbox.take();
-            if changed.replaced {
+            let changes = inbox.take();
+            if changes.state_replaced {
                 // The restored state may lack the node's latest updates, which a new subscription detects.
                 return Ok(());
             }
-            message = if self.is_truncated || changed.everything { self.rescan().await? } else { self.delta(changed)? };
+            message =
+                if self.is_truncated || changes.needs_rescan { self.rescan().await? } else { self.delta(changes)? };
         }
     }
 
     /// Whether another agent has registered as this node.
     fn is_superseded(&self) -> bool {
-        duplicate_id::is_other_agent(&self.server.state(), self.id, &self.address)
+        duplicate_id::is_other_agent(&self.server.state(), self.node_id, &self.address)
     }
 
     /// Starts a message. Nodes keep allocations that are newer than a full message's index, because new servers may
     /// still restore a backup that has them. After a restore there is nothing to wait for, so the index is the maximum.
     /// A restore can be detected only if the backup's index was not below the log's.
-    fn message(state: &State, full: bool) -> NodeAllocations {
+    fn new_message(state: &State, full: bool) -> NodeAllocations {
         // Only a restored backup has indexes beyond those of the log.
-        let is_restored = state.index_of(0) > 0;
+        let is_restored = state.to_state_index(0) > 0;
         let index = if full && is_restored { u64::MAX } else { state.index() };
-        NodeAllocations { index, full, founded: state.cluster_create_time(), ..NodeAllocations::default() }
+        NodeAllocations { index, full, cluster_created_at: state.cluster_create_time(), ..NodeAllocations::default() }
     }
 
     /// Encodes the initial message with all allocations of the node. Terminal allocations that the node does not list
     /// are sent as IDs: it ignores those that it no longer has, and a day of short jobs would exceed one message. The
     /// oldest is sent in full, to show how far back this state goes.
-    async fn all(&mut self, known: Vec<KnownAllocation>) -> Result<Option<Vec<u8>>, CodecError> {
+    async fn initial_message(&mut self, known: Vec<KnownAllocation>) -> Result<Option<Vec<u8>>, CodecError> {
         let known: BTreeMap<AllocationId, KnownAllocation> = known.into_iter().map(|known| (known.id, known)).collect();
         let _permit = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
-        let mut message = Self::message(state, true);
+        let mut message = Self::new_message(state, true);
         let mut jobs = Vec::new();
         // An earlier release lists no allocations, and removes those that it is not sent.
         let may_skip_terminal =
-            !known.is_empty() || state.allocations_by_node(self.id).count() > MAX_ALLOCATIONS_PER_MESSAGE;
-        let oldest = state.allocations_by_node(self.id).min_by_key(|found| found.create_time).map(|found| found.id);
-        for allocation in state.allocations_by_node(self.id) {
-            let current = KnownAllocation::of(allocation, allocation.client_status);
+            !known.is_empty() || state.allocations_by_node(self.node_id).count() > MAX_ALLOCATIONS_PER_MESSAGE;
+        let oldest = state
+            .allocations_by_node(self.node_id)
+            .min_by_key(|candidate| candidate.create_time)
+            .map(|candidate| candidate.id);
+        for allocation in state.allocations_by_node(self.node_id) {
+            let current = KnownAllocation::new(allocation, allocation.client_status);
             let is_finished = matches!(current.client_status, ClientStatus::Complete | ClientStatus::Failed);
             let is_skipped = may_skip_terminal && is_finished && Some(allocation.id) != oldest;
             let matches_known = |known: &KnownAllocation| *known == current && !awaits_health(state, allocation);
-            let is_same = known.get(&allocation.id).map_or(is_skipped, matches_known);
-            let previous = is_same.then(|| SentVersion::of(allocation));
+            let is_unchanged = known.get(&allocation.id).map_or(is_skipped, matches_known);
+            let previous = is_unchanged.then(|| SentVersion::from_allocation(allocation));
             self.add_allocation(state, allocation, previous, &mut message, &mut jobs);
         }
-        self.finish(message, jobs)
+        self.encode_message(message, jobs)
     }
 
     /// Scans all allocations of the node, and encodes those that it lacks. After a truncated message, this one lists
@@ -155,31 +159,31 @@ impl Subscriber<'_> {
     async fn rescan(&mut self) -> Result<Option<Vec<u8>>, CodecError> {
         let _permit = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
-        let mut message = Self::message(state, std::mem::take(&mut self.is_truncated));
+        let mut message = Self::new_message(state, std::mem::take(&mut self.is_truncated));
         let mut jobs = Vec::new();
-        let mut unseen = std::mem::take(&mut self.sent);
-        for allocation in state.allocations_by_node(self.id) {
-            let previous = unseen.remove(&allocation.id);
+        let mut not_in_state = std::mem::take(&mut self.sent);
+        for allocation in state.allocations_by_node(self.node_id) {
+            let previous = not_in_state.remove(&allocation.id);
             self.add_allocation(state, allocation, previous, &mut message, &mut jobs);
         }
-        message.removed.extend(unseen.into_keys());
-        self.finish(message, jobs)
+        message.removed.extend(not_in_state.into_keys());
+        self.encode_message(message, jobs)
     }
 
     /// Encodes those of the changed allocations that the node lacks.
-    fn delta(&mut self, changed: Changed) -> Result<Option<Vec<u8>>, CodecError> {
+    fn delta(&mut self, changes: Changes) -> Result<Option<Vec<u8>>, CodecError> {
         let state = &*self.server.state();
-        let mut message = Self::message(state, false);
+        let mut message = Self::new_message(state, false);
         let mut jobs = Vec::new();
-        for id in changed.ids {
+        for id in changes.ids {
             let previous = self.sent.remove(&id);
-            match state.allocation(id).filter(|allocation| allocation.node_id == self.id) {
+            match state.allocation(id).filter(|allocation| allocation.node_id == self.node_id) {
                 Some(allocation) => self.add_allocation(state, allocation, previous, &mut message, &mut jobs),
                 None if previous.is_some() => message.removed.push(id),
                 None => {}
             }
         }
-        self.finish(message, jobs)
+        self.encode_message(message, jobs)
     }
 
     /// Adds an allocation to a message, unless the node already has this version.
@@ -191,38 +195,50 @@ impl Subscriber<'_> {
         message: &mut NodeAllocations,
         jobs: &mut Vec<Arc<Job>>,
     ) {
-        let current = SentVersion::of(allocation);
+        let current = SentVersion::from_allocation(allocation);
         self.sent.insert(allocation.id, current);
         if previous.is_some_and(|previous| previous.modify_index == current.modify_index) {
-            message.same.extend(message.full.then_some(allocation.id));
+            message.unchanged.extend(message.full.then_some(allocation.id));
             return;
         }
-        let job = state.job_of(allocation);
-        let mut sent = AssignedAllocation { allocation: allocation.clone(), job: None };
+        let job = state.job_for_allocation(allocation);
+        let mut assigned = AssignedAllocation { allocation: allocation.clone(), job: None };
         if self.lean {
-            sent.allocation.metrics = None;
+            assigned.allocation.metrics = None;
             let has_job = previous.is_some_and(|previous| {
                 (previous.job_create_index, previous.job_version) == (current.job_create_index, current.job_version)
             });
             jobs.extend(job.filter(|_| !has_job).cloned());
         } else {
-            sent.job = job.cloned();
+            assigned.job = job.cloned();
         }
-        message.changed.push(sent);
+        message.changed.push(assigned);
     }
 
     /// Adds the jobs and encodes the message; `None` if it is empty. Allocations that do not fit go into the next
     /// message.
-    fn finish(&mut self, mut message: NodeAllocations, mut jobs: Vec<Arc<Job>>) -> Result<Option<Vec<u8>>, CodecError> {
+    fn encode_message(
+        &mut self,
+        mut message: NodeAllocations,
+        mut jobs: Vec<Arc<Job>>,
+    ) -> Result<Option<Vec<u8>>, CodecError> {
         if !message.full && message.changed.is_empty() && message.removed.is_empty() {
             return Ok(None);
         }
-        let order = |job: &Arc<Job>| Arc::as_ptr(job);
-        jobs.sort_unstable_by_key(order);
-        jobs.dedup_by_key(|job| order(job));
+        let address_of = |job: &Arc<Job>| Arc::as_ptr(job);
+        jobs.sort_unstable_by_key(address_of);
+        jobs.dedup_by_key(|job| address_of(job));
         let encoded = |job: Arc<Job>| {
-            let allocations = message.changed.iter().map(|sent| &sent.allocation).filter(|found| found.is_of(&job));
-            let encoded = self.server.inboxes().jobs().encoded_for(&job, allocations.map(|found| &found.task_group))?;
+            let allocations = message
+                .changed
+                .iter()
+                .map(|assigned| &assigned.allocation)
+                .filter(|allocation| allocation.belongs_to_job_version(&job));
+            let encoded = self
+                .server
+                .inboxes()
+                .jobs()
+                .encode_with_groups(&job, allocations.map(|allocation| &allocation.task_group))?;
             Ok((encoded, job))
         };
         let mut jobs = jobs.into_iter().map(encoded).collect::<Result<Vec<(Bytes, Arc<Job>)>, CodecError>>()?;
@@ -230,7 +246,9 @@ impl Subscriber<'_> {
             && jobs.iter().map(|(job, _)| job.0.len()).sum::<usize>() > MAX_JOB_BYTES_PER_MESSAGE
         {
             self.defer_newer_half(&mut message);
-            jobs.retain(|(_, job)| message.changed.iter().any(|sent| sent.allocation.is_of(job)));
+            jobs.retain(|(_, job)| {
+                message.changed.iter().any(|assigned| assigned.allocation.belongs_to_job_version(job))
+            });
         }
         message.jobs = jobs.into_iter().map(|(encoded, _)| encoded).collect();
         encode(&message).map(Some)
@@ -239,12 +257,12 @@ impl Subscriber<'_> {
     /// Defers the newer half of the allocations to the next message, because a starting allocation waits for older ones
     /// to stop.
     fn defer_newer_half(&mut self, message: &mut NodeAllocations) {
-        message.changed.sort_by_key(|sent| sent.allocation.create_index);
+        message.changed.sort_by_key(|assigned| assigned.allocation.create_index);
         for deferred in message.changed.split_off(message.changed.len() / 2) {
             let id = deferred.allocation.id;
             self.sent.insert(id, SentVersion::default());
             // A node removes every allocation that a full message does not list.
-            message.same.extend(message.full.then_some(id));
+            message.unchanged.extend(message.full.then_some(id));
         }
         self.is_truncated = true;
     }
@@ -254,5 +272,5 @@ impl Subscriber<'_> {
 /// and reports it again when it sees that servers lack it.
 fn awaits_health(state: &State, allocation: &Allocation) -> bool {
     let has_health = allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
-    !has_health && state.deployment(allocation.deployment_id).is_some_and(|found| found.status.is_active())
+    !has_health && state.deployment(allocation.deployment_id).is_some_and(|deployment| deployment.status.is_active())
 }

@@ -5,50 +5,50 @@ use std::collections::BTreeMap;
 use nomadd_model::{FuzzyMatch, FuzzySearchRequest, FuzzySearchResponse, Job};
 use nomadd_state::State;
 
-use super::{Scope, Visible, contexts, search_context, storage};
+use super::{Scope, VisibilityFilter, parse_contexts, search_context, storage_objects};
 use crate::config::SearchConfig;
 use crate::error::{EndpointError, EndpointResult};
 
 /// Contexts whose ids are UUIDs: searched by prefix.
-const BY_PREFIX: [&str; 3] = ["evals", "deployment", "scaling_policy"];
+const PREFIX_CONTEXTS: [&str; 3] = ["evals", "deployment", "scaling_policy"];
 /// The contexts that fuzzy search finds within jobs.
-const WITHIN_JOBS: [&str; 6] = ["groups", "tasks", "services", "images", "commands", "classes"];
+const JOB_CONTEXTS: [&str; 6] = ["groups", "tasks", "services", "images", "commands", "classes"];
 
 #[derive(Default)]
-struct Found {
+struct Matches {
     by_context: BTreeMap<&'static str, Vec<(usize, FuzzyMatch)>>,
 }
 
-impl Found {
-    fn add(&mut self, context: &'static str, name: &str, needle: &str, scope: &[&str]) {
-        let Some(at) = name.to_lowercase().find(needle) else { return };
+impl Matches {
+    fn add_if_matching(&mut self, context: &'static str, name: &str, needle: &str, scope: &[&str]) {
+        let Some(position) = name.to_lowercase().find(needle) else { return };
         let scope = scope.iter().map(|part| (*part).to_owned()).collect();
-        self.by_context.entry(context).or_default().push((at, FuzzyMatch { id: name.to_owned(), scope }));
+        self.by_context.entry(context).or_default().push((position, FuzzyMatch { id: name.to_owned(), scope }));
     }
 }
 
 /// Finds names that contain a string, in one context or in all. `namespace` may be `*`.
 pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> EndpointResult<FuzzySearchResponse> {
-    fuzzy_where(state, namespace, request, &|_| true)
+    fuzzy_filtered(state, namespace, request, &|_| true)
 }
 
 /// [`fuzzy`] among what the caller may see.
-pub fn fuzzy_where(
+pub fn fuzzy_filtered(
     state: &State,
     namespace: &str,
     request: &FuzzySearchRequest,
-    visible: Visible<'_>,
+    visible: VisibilityFilter<'_>,
 ) -> EndpointResult<FuzzySearchResponse> {
-    fuzzy_with(&SearchConfig::default(), state, namespace, request, visible)
+    fuzzy_with_config(&SearchConfig::default(), state, namespace, request, visible)
 }
 
-/// [`fuzzy_where`] within the limits of `server.search`.
-pub fn fuzzy_with(
+/// [`fuzzy_filtered`] within the limits of `server.search`.
+pub fn fuzzy_with_config(
     config: &SearchConfig,
     state: &State,
     namespace: &str,
     request: &FuzzySearchRequest,
-    visible: Visible<'_>,
+    visible: VisibilityFilter<'_>,
 ) -> EndpointResult<FuzzySearchResponse> {
     if !config.fuzzy_enabled {
         return Err(EndpointError::refused("fuzzy search is not enabled"));
@@ -59,44 +59,46 @@ pub fn fuzzy_with(
         let text = format!("fuzzy search query must be at least {min_length} characters, got {length}");
         return Err(EndpointError::refused(text));
     }
-    let job_context = WITHIN_JOBS.into_iter().find(|known| *known == request.context);
-    let contexts = if job_context.is_some() { vec!["jobs"] } else { contexts(&request.context)? };
+    let job_context = JOB_CONTEXTS.into_iter().find(|known| *known == request.context);
+    let contexts = if job_context.is_some() { vec!["jobs"] } else { parse_contexts(&request.context)? };
     let needle = request.text.to_lowercase();
-    let mut found = Found::default();
+    let mut found = Matches::default();
     let mut response = FuzzySearchResponse::default();
     for context in contexts {
         let scope = Scope { context, namespace, visible };
-        let is_in_scope = |object_namespace: &str| scope.has(object_namespace, "");
+        let is_in_scope = |object_namespace: &str| scope.contains(object_namespace, "");
         match context {
-            "jobs" => {
-                state.jobs().filter(|job| is_in_scope(&job.namespace)).for_each(|job| in_job(&mut found, job, &needle))
-            }
+            "jobs" => state
+                .jobs()
+                .filter(|job| is_in_scope(&job.namespace))
+                .for_each(|job| search_job(&mut found, job, &needle)),
             "nodes" => {
                 for node in state.nodes().filter(|_| is_in_scope("")) {
-                    found.add("nodes", &node.name, &needle, &[&node.id.to_string()]);
-                    found.add("classes", &node.node_class, &needle, &[&node.id.to_string()]);
+                    found.add_if_matching("nodes", &node.name, &needle, &[&node.id.to_string()]);
+                    found.add_if_matching("classes", &node.node_class, &needle, &[&node.id.to_string()]);
                 }
             }
             "allocs" => {
                 for allocation in state.allocations().filter(|allocation| is_in_scope(&allocation.namespace)) {
                     let id = allocation.id.to_string();
-                    found.add("allocs", &allocation.name, &needle, &[&allocation.namespace, &id]);
+                    found.add_if_matching("allocs", &allocation.name, &needle, &[&allocation.namespace, &id]);
                 }
             }
             "node_pools" => {
-                for pool in state.node_pools().filter(|pool| scope.has("", &pool.name)) {
-                    found.add(context, &pool.name, &needle, &[]);
+                for pool in state.node_pools().filter(|pool| scope.contains("", &pool.name)) {
+                    found.add_if_matching(context, &pool.name, &needle, &[]);
                 }
             }
             "namespaces" => {
-                for named in state.namespaces().filter(|named| scope.has("", &named.name)) {
-                    found.add(context, &named.name, &needle, &[]);
+                for object in state.namespaces().filter(|object| scope.contains("", &object.name)) {
+                    found.add_if_matching(context, &object.name, &needle, &[]);
                 }
             }
             "plugins" | "volumes" | "host_volumes" | "vars" => {
-                for named in storage(state, scope) {
-                    let scope: &[&str] = if named.namespace.is_empty() { &[] } else { &[&named.namespace, &named.id] };
-                    found.add(context, &named.name, &needle, scope);
+                for object in storage_objects(state, scope) {
+                    let scope: &[&str] =
+                        if object.namespace.is_empty() { &[] } else { &[&object.namespace, &object.id] };
+                    found.add_if_matching(context, &object.name, &needle, scope);
                 }
             }
             _ => {
@@ -106,7 +108,7 @@ pub fn fuzzy_with(
                 response.truncations.insert(context.to_owned(), truncated);
             }
         }
-        if !BY_PREFIX.contains(&context) {
+        if !PREFIX_CONTEXTS.contains(&context) {
             response.truncations.insert(context.to_owned(), false);
         }
     }
@@ -123,22 +125,22 @@ pub fn fuzzy_with(
     Ok(response)
 }
 
-fn in_job(found: &mut Found, job: &Job, needle: &str) {
+fn search_job(found: &mut Matches, job: &Job, needle: &str) {
     let (namespace, id) = (job.namespace.as_str(), job.id.as_str());
-    found.add("jobs", &job.name, needle, &[namespace, id]);
+    found.add_if_matching("jobs", &job.name, needle, &[namespace, id]);
     for group in &job.task_groups {
-        found.add("groups", &group.name, needle, &[namespace, id]);
+        found.add_if_matching("groups", &group.name, needle, &[namespace, id]);
         for service in &group.services {
-            found.add("services", &service.name, needle, &[namespace, id, &group.name]);
+            found.add_if_matching("services", &service.name, needle, &[namespace, id, &group.name]);
         }
         for task in &group.tasks {
-            found.add("tasks", &task.name, needle, &[namespace, id, &group.name]);
+            found.add_if_matching("tasks", &task.name, needle, &[namespace, id, &group.name]);
             for service in &task.services {
-                found.add("services", &service.name, needle, &[namespace, id, &group.name, &task.name]);
+                found.add_if_matching("services", &service.name, needle, &[namespace, id, &group.name, &task.name]);
             }
             for (key, context) in [("image", "images"), ("command", "commands")] {
                 if let Some(text) = task.config.get(key).and_then(|value| value.as_str()) {
-                    found.add(context, text, needle, &[namespace, id, &group.name, &task.name]);
+                    found.add_if_matching(context, text, needle, &[namespace, id, &group.name, &task.name]);
                 }
             }
         }

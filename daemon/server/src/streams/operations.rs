@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nomadd_model::{NodeId, VolumeError, VolumeOperation, VolumeOutcome};
-use nomadd_rpc::{NodeOrder, encode};
+use nomadd_rpc::{NodeControlMessage, encode};
 use tokio::sync::oneshot;
 
 use super::Streams;
@@ -17,14 +17,14 @@ const MAX_OPERATIONS: usize = 4096;
 pub(crate) type OperationResult = Result<VolumeOutcome, VolumeError>;
 
 /// Removes the entry of an operation when its caller stops waiting.
-struct Pending<'a> {
+struct PendingOperation<'a> {
     streams: &'a Streams,
     id: [u8; 16],
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingOperation<'_> {
     fn drop(&mut self) {
-        self.streams.lock().operations.remove(&self.id);
+        self.streams.lock().pending_operations.remove(&self.id);
     }
 }
 
@@ -36,40 +36,41 @@ impl Streams {
         id: [u8; 16],
         operation: VolumeOperation,
     ) -> OperationResult {
-        let failed = |what: &str| VolumeError { message: format!("node {} {what}", node.short()), retryable: true };
-        let order = encode(&NodeOrder::Volume { id, operation: Box::new(operation) })
+        let retryable_error =
+            |reason: &str| VolumeError { message: format!("node {} {reason}", node.short()), retryable: true };
+        let request = encode(&NodeControlMessage::Volume { id, operation: Box::new(operation) })
             .map_err(|error| VolumeError { message: error.to_string(), retryable: false })?;
         let (sender, receiver) = oneshot::channel();
-        let orders = {
+        let requests = {
             let mut inner = self.lock();
-            let orders = inner.nodes.get(&node).ok_or_else(|| failed("is not connected"))?.orders.clone();
-            if inner.operations.len() >= MAX_OPERATIONS {
-                return Err(failed("was not called: too many volume operations are in progress"));
+            let requests = inner.nodes.get(&node).ok_or_else(|| retryable_error("is not connected"))?.requests.clone();
+            if inner.pending_operations.len() >= MAX_OPERATIONS {
+                return Err(retryable_error("was not called: too many volume operations are in progress"));
             }
-            inner.operations.insert(id, (node, sender));
-            orders
+            inner.pending_operations.insert(id, (node, sender));
+            requests
         };
-        let _pending = Pending { streams: self, id };
+        let _pending = PendingOperation { streams: self, id };
         let result = async {
-            orders.send(order).await.ok()?;
+            requests.send(request).await.ok()?;
             tokio::select! {
                 biased;
                 result = receiver => result.ok(),
-                () = orders.closed() => None,
+                () = requests.closed() => None,
             }
         };
         match tokio::time::timeout(OPERATION_TIMEOUT, result).await {
-            Ok(result) => result.unwrap_or_else(|| Err(failed("disconnected during a volume operation"))),
-            Err(_) => Err(failed("did not finish a volume operation in time")),
+            Ok(result) => result.unwrap_or_else(|| Err(retryable_error("disconnected during a volume operation"))),
+            Err(_) => Err(retryable_error("did not finish a volume operation in time")),
         }
     }
 
     /// Delivers a node's result. Returns whether a caller was waiting for it here.
-    pub(crate) fn complete(&self, node: NodeId, id: &[u8], result: OperationResult) -> bool {
+    pub(crate) fn complete_operation(&self, node: NodeId, id: &[u8], result: OperationResult) -> bool {
         let mut inner = self.lock();
         let id = <[u8; 16]>::try_from(id)
             .ok()
-            .filter(|id| inner.operations.get(id).is_some_and(|(owner, _)| *owner == node));
-        id.and_then(|id| inner.operations.remove(&id)).is_some_and(|(_, waiting)| waiting.send(result).is_ok())
+            .filter(|id| inner.pending_operations.get(id).is_some_and(|(owner, _)| *owner == node));
+        id.and_then(|id| inner.pending_operations.remove(&id)).is_some_and(|(_, reply)| reply.send(result).is_ok())
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nomadd_model::{Duration, ObjectId, SecretMap, Time, Variable, VariableLock, VariableMetadata};
 use nomadd_state::{Command, State, Table, VariableLockAcquire, VariableLockRelease, WatchKey};
 
-use super::{Written, conflict, lock_id, owner, validate, write};
+use super::{WriteOutcome, conflict_outcome, lock_id, owner, validate, write};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
@@ -25,7 +25,7 @@ pub(crate) struct Renewals(Mutex<Timers>);
 #[derive(Debug, Default)]
 struct Timers {
     term: u64,
-    renewed: BTreeMap<String, Time>,
+    renewed_at: BTreeMap<String, Time>,
 }
 
 impl Renewals {
@@ -34,7 +34,7 @@ impl Renewals {
         let term = server.raft().leadership().borrow().term;
         let mut timers = server.lock_renewals().0.lock().unwrap_or_else(PoisonError::into_inner);
         if timers.term != term {
-            *timers = Timers { term, renewed: BTreeMap::new() };
+            *timers = Timers { term, renewed_at: BTreeMap::new() };
         }
         timers
     }
@@ -44,26 +44,26 @@ impl Timers {
     /// Returns a lock's renewal deadline and its release time. Its timer starts when it is first seen.
     fn deadlines(&mut self, lock: &VariableLock, now: Time) -> (Time, Time) {
         let (ttl, delay) = validate::lock_times(lock).unwrap_or_default();
-        let expiry = self.renewed.entry(lock.id.clone()).or_insert(now).plus(ttl).plus(ttl);
+        let expiry = self.renewed_at.entry(lock.id.clone()).or_insert(now).plus(ttl).plus(ttl);
         (expiry, expiry.plus(delay))
     }
 
     /// The locks to release now, and when the next one is due. Timers of locks that no longer exist are dropped.
-    fn decide(&mut self, state: &State, now: Time) -> (Vec<VariableLockRelease>, Option<Time>) {
-        let mut previous = std::mem::take(&mut self.renewed);
+    fn find_expired(&mut self, state: &State, now: Time) -> (Vec<VariableLockRelease>, Option<Time>) {
+        let mut previous = std::mem::take(&mut self.renewed_at);
         let (mut expired, mut next) = (Vec::new(), None);
         for stored in state.variable_locks() {
             let VariableMetadata { namespace, path, lock: Some(lock), .. } = &stored.meta else { continue };
-            self.renewed.extend(previous.remove_entry(&lock.id));
-            let (_, free_at) = self.deadlines(lock, now);
-            if free_at <= now {
+            self.renewed_at.extend(previous.remove_entry(&lock.id));
+            let (_, release_at) = self.deadlines(lock, now);
+            if release_at <= now {
                 expired.push(VariableLockRelease {
                     namespace: namespace.clone(),
                     path: path.clone(),
                     lock_id: lock.id.as_str().into(),
                 });
             } else {
-                next = Some(next.map_or(free_at, |next: Time| next.min(free_at)));
+                next = Some(next.map_or(release_at, |next: Time| next.min(release_at)));
             }
         }
         (expired, next)
@@ -72,7 +72,7 @@ impl Timers {
 
 /// Acquires the lock on a variable, which is created if it does not exist. Items in the request replace the stored
 /// ones.
-pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
+pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<WriteOutcome> {
     validate::location(&server.state(), &request)?;
     validate::items(&request.items)?;
     let (ttl, delay) = validate::lock_times(&request.lock.clone().unwrap_or_default())?;
@@ -88,7 +88,7 @@ pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) 
 }
 
 /// Releases a lock at once and keeps the variable.
-pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
+pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<WriteOutcome> {
     require_lock_id(&request)?;
     if !request.items.is_empty() {
         return Err(EndpointError::bad_request("lock release operation doesn't take variable items"));
@@ -102,7 +102,7 @@ pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) 
 }
 
 /// Restarts a lock's timer. Nothing is committed.
-pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
+pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<WriteOutcome> {
     require_lock_id(&request)?;
     // A deposed leader must not confirm a lock that its successor may release.
     server.barrier().await?;
@@ -114,30 +114,30 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
         let now = server.monotonic_now();
         let in_time = now < timers.deadlines(lock, now).0;
         if in_time {
-            timers.renewed.insert(lock.id.clone(), now);
+            timers.renewed_at.insert(lock.id.clone(), now);
         }
         in_time
     });
     if !is_renewed {
-        return conflict(server, state.index(), request);
+        return conflict_outcome(server, state.index(), request);
     }
-    Ok(Written::Done { index: meta.modify_index, variable: Variable::new(meta.clone(), SecretMap::default()) })
+    Ok(WriteOutcome::Applied { index: meta.modify_index, variable: Variable::new(meta.clone(), SecretMap::default()) })
 }
 
 /// Releases the locks that were not renewed in time.
-pub(crate) async fn expire(server: Server) {
+pub(crate) async fn release_expired_locks(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::Variables)]);
     loop {
-        let (expired, next) = Renewals::current(&server).decide(&server.state(), server.monotonic_now());
-        let mut pause = next.map_or(IDLE_INTERVAL, |next| next.since(server.monotonic_now()));
+        let (expired, next) = Renewals::current(&server).find_expired(&server.state(), server.monotonic_now());
+        let mut sleep_time = next.map_or(IDLE_INTERVAL, |next| next.since(server.monotonic_now()));
         for release in expired {
             if let Err(error) = server.propose(Command::VariableLockRelease(release)).await {
                 tracing::warn!(%error, "failed to release an expired lock; retrying");
-                pause = RETRY_INTERVAL;
+                sleep_time = RETRY_INTERVAL;
                 break;
             }
         }
-        let _changed = tokio::time::timeout(pause.max(Duration::from_millis(1)).to_std(), watcher.changed()).await;
+        let _changed = tokio::time::timeout(sleep_time.max(Duration::from_millis(1)).to_std(), watcher.changed()).await;
     }
 }
 

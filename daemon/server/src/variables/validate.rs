@@ -5,7 +5,7 @@ use nomadd_state::State;
 
 use crate::error::{EndpointError, EndpointResult};
 
-const MAX_PATH: usize = 128;
+const MAX_PATH_LEN: usize = 128;
 const DEFAULT_LOCK_TIME: Duration = Duration::from_secs(15);
 const MIN_LOCK_TTL: Duration = Duration::from_secs(10);
 const MAX_LOCK_TIME: Duration = Duration::from_secs(24 * 3600);
@@ -24,10 +24,10 @@ pub(super) fn location(state: &State, variable: &Variable) -> EndpointResult<()>
 
 fn path(path: &str) -> EndpointResult<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte);
-    if !(1..=MAX_PATH).contains(&path.len()) || !path.bytes().all(is_allowed) {
-        let shown: String = path.chars().take(MAX_PATH + 1).collect();
+    if !(1..=MAX_PATH_LEN).contains(&path.len()) || !path.bytes().all(is_allowed) {
+        let truncated: String = path.chars().take(MAX_PATH_LEN + 1).collect();
         return Err(EndpointError::bad_request(format!(
-            "invalid path {shown:?}: a path has 1 to {MAX_PATH} letters, digits and the characters - _ ~ /"
+            "invalid path {truncated:?}: a path has 1 to {MAX_PATH_LEN} letters, digits and the characters - _ ~ /"
         )));
     }
     let reason = match path.split('/').collect::<Vec<_>>()[..] {
@@ -76,11 +76,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_have_few_characters_and_nomad_is_reserved() {
-        for good in ["a", "app/db_1~x-y", "nomad/jobs", "nomad/jobs/a/b/c", "nomad/job-templates/t", "nomads/x"] {
-            assert_eq!(path(good), Ok(()), "{good}");
+    fn rejects_invalid_and_reserved_paths() {
+        for valid in ["a", "app/db_1~x-y", "nomad/jobs", "nomad/jobs/a/b/c", "nomad/job-templates/t", "nomads/x"] {
+            assert_eq!(path(valid), Ok(()), "{valid}");
         }
-        for bad in [
+        for invalid in [
             "",
             "a.b",
             "a b",
@@ -91,7 +91,7 @@ mod tests {
             "nomad/job-templates/a/b",
             &"a".repeat(129),
         ] {
-            assert_eq!(path(bad).unwrap_err().status, 400, "{bad}");
+            assert_eq!(path(invalid).unwrap_err().status, 400, "{invalid}");
         }
     }
 

@@ -15,7 +15,9 @@ use nomadd_state::{ClaimPhase, Command, CsiClaimTake, JobKey, ReleaseStep, alloc
 use tokio::sync::watch;
 
 use super::release::{self, ClaimKey};
-use super::{VolumeResult, commit, controller, csi, host, key_of, permanent, retryable, validate, with_secrets};
+use super::{
+    VolumeResult, commit, controller, csi, host, permanent_error, retryable_error, validate, volume_key, with_secrets,
+};
 use crate::reschedule;
 use crate::server::Server;
 
@@ -24,14 +26,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the result of a finished claim is kept for the node's retry.
 const RESULT_RETENTION: Duration = Duration::from_secs(90);
 
-type Progress = watch::Receiver<Option<VolumeResult<VolumeClaimResponse>>>;
+type ClaimResultReceiver = watch::Receiver<Option<VolumeResult<VolumeClaimResponse>>>;
 
 /// The claims in progress, by allocation and volume label.
 #[derive(Debug, Default)]
-pub(super) struct InFlight(Mutex<BTreeMap<(AllocationId, Text), Progress>>);
+pub(super) struct InFlightClaims(Mutex<BTreeMap<(AllocationId, Text), ClaimResultReceiver>>);
 
-impl InFlight {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(AllocationId, Text), Progress>> {
+impl InFlightClaims {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(AllocationId, Text), ClaimResultReceiver>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -45,15 +47,15 @@ pub(crate) async fn claim(server: &Server, node: NodeId, alloc_id: AllocationId,
 /// Records that an authenticated node has unpublished a volume. The reconciler does the rest.
 pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> VolumeResult<u64> {
     let VolumeReleaseRequest { node_id, alloc_id, namespace, volume_id, secret: _ } = request;
-    server.barrier().await.map_err(retryable)?;
+    server.barrier().await.map_err(retryable_error)?;
     let state = server.state();
     let claim = state.csi_volume(&namespace, &volume_id).and_then(|stored| stored.claim(alloc_id));
     let Some(claim) = claim.filter(|claim| claim.state != ClaimPhase::NodeDetached) else { return Ok(state.index()) };
     if claim.node_id != node_id {
-        return Err(permanent(format!("the claim of allocation {alloc_id} belongs to another node")));
+        return Err(permanent_error(format!("the claim of allocation {alloc_id} belongs to another node")));
     }
     let key = ClaimKey { volume: JobKey { namespace, id: volume_id }, alloc_id };
-    release::record(server, &key, claim.create_index, ReleaseStep::NodeUnpublished, "").await
+    release::commit_step(server, &key, claim.create_index, ReleaseStep::NodeUnpublished, "").await
 }
 
 async fn join_or_start(
@@ -63,20 +65,20 @@ async fn join_or_start(
     label: Text,
 ) -> VolumeResult<VolumeClaimResponse> {
     // The node may have received the allocation from a server that applied it sooner.
-    server.barrier().await.map_err(retryable)?;
+    server.barrier().await.map_err(retryable_error)?;
     let (allocation, request) = find_request(server, node, alloc_id, &label)?;
     let key = (alloc_id, label);
-    let mut progress = {
+    let mut receiver = {
         let mut in_flight = server.volumes().claims.lock();
-        in_flight.retain(|_, progress| progress.has_changed().is_ok());
-        in_flight.entry(key.clone()).or_insert_with(|| start(server, allocation, request)).clone()
+        in_flight.retain(|_, receiver| receiver.has_changed().is_ok());
+        in_flight.entry(key.clone()).or_insert_with(|| spawn_claim(server, allocation, request)).clone()
     };
-    let finished = async { progress.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
+    let finished = async { receiver.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
     let result = tokio::time::timeout(RESPONSE_TIMEOUT, finished)
         .await
-        .map_err(|_| retryable("waiting for the volume's plugin"))?;
+        .map_err(|_| retryable_error("waiting for the volume's plugin"))?;
     server.volumes().claims.lock().remove(&key);
-    let result = result.unwrap_or_else(|| Err(retryable("the leader has changed")))?;
+    let result = result.unwrap_or_else(|| Err(retryable_error("the leader has changed")))?;
     // The result may have been cached for the node's retry, and the claim may have been released meanwhile.
     let state = server.state();
     let is_taken = |volume: &CSIVolume| {
@@ -84,7 +86,7 @@ async fn join_or_start(
         claim.is_some_and(|claim| claim.state == ClaimPhase::Taken)
     };
     if !result.volume.as_ref().is_none_or(is_taken) {
-        return Err(retryable("the claim was released while the volume was being attached"));
+        return Err(retryable_error("the claim was released while the volume was being attached"));
     }
     Ok(result)
 }
@@ -97,17 +99,21 @@ fn find_request(
 ) -> VolumeResult<(Allocation, VolumeRequest)> {
     let state = server.state();
     let allocation = state.allocation(id).filter(|allocation| allocation.node_id == node);
-    let allocation = allocation.ok_or_else(|| permanent(format!("this node has no allocation {id}")))?;
+    let allocation = allocation.ok_or_else(|| permanent_error(format!("this node has no allocation {id}")))?;
     if allocation.client_status.is_terminal() {
-        return Err(permanent(format!("allocation {id} is {} and cannot claim a volume", allocation.client_status)));
+        return Err(permanent_error(format!(
+            "allocation {id} is {} and cannot claim a volume",
+            allocation.client_status
+        )));
     }
-    let request = reschedule::group_of(&state, allocation).and_then(|group| group.volumes.get(label));
-    let request = request.ok_or_else(|| permanent(format!("the group of allocation {id} has no volume {label:?}")))?;
+    let request = reschedule::task_group(&state, allocation).and_then(|group| group.volumes.get(label));
+    let request =
+        request.ok_or_else(|| permanent_error(format!("the group of allocation {id} has no volume {label:?}")))?;
     Ok((Allocation::clone(allocation), request.clone()))
 }
 
-fn start(server: &Server, allocation: Allocation, request: VolumeRequest) -> Progress {
-    let (sender, progress) = watch::channel(None);
+fn spawn_claim(server: &Server, allocation: Allocation, request: VolumeRequest) -> ClaimResultReceiver {
+    let (sender, receiver) = watch::channel(None);
     let task_server = server.clone();
     server.leader_tasks().spawn(TaskKind::Request, async move {
         let source = request.source_for(allocation_index(&allocation));
@@ -117,9 +123,9 @@ fn start(server: &Server, allocation: Allocation, request: VolumeRequest) -> Pro
             claim_host(&task_server, &allocation, &request, source).await
         };
         sender.send_replace(Some(result));
-        let _collected = tokio::time::timeout(RESULT_RETENTION, sender.closed()).await;
+        let _result_retrieved = tokio::time::timeout(RESULT_RETENTION, sender.closed()).await;
     });
-    progress
+    receiver
 }
 
 /// The claim is committed before the controller attaches, so a crash in between leaves a claim whose release detaches.
@@ -130,11 +136,11 @@ async fn claim_csi(
     id: String,
 ) -> VolumeResult<VolumeClaimResponse> {
     let namespace = &allocation.namespace;
-    let _lock = server.volumes().csi_volumes.lock(key_of(namespace, &id)).await;
+    let _lock = server.volumes().csi_volumes.lock(volume_key(namespace, &id)).await;
     if let Some(create) = request.create.as_ref().filter(|_| server.state().csi_volume(namespace, &id).is_none()) {
-        let volume =
-            validate::csi(&server.state(), csi_definition(namespace, &id, request, create)?).map_err(permanent)?;
-        csi::define(server, volume, csi::Origin::Create).await?;
+        let volume = validate::csi(&server.state(), csi_definition(namespace, &id, request, create)?)
+            .map_err(permanent_error)?;
+        csi::create_or_update(server, volume, csi::Origin::Create).await?;
     }
     let take = CsiClaimTake {
         namespace: namespace.clone(),
@@ -148,11 +154,11 @@ async fn claim_csi(
     let state = server.state();
     let found =
         state.csi_volume(namespace, &id).and_then(|stored| Some((stored, stored.claim(allocation.id)?.clone())));
-    let (stored, claim) = found.ok_or_else(|| retryable("the claim was released at once"))?;
+    let (stored, claim) = found.ok_or_else(|| retryable_error("the claim was released at once"))?;
     let volume = with_secrets(server, &state, stored)?;
     drop(state);
-    let mut usage = release::usage_of(&claim, &volume);
-    usage.mount_options = mount_options(usage.mount_options, request.mount_options.clone());
+    let mut usage = release::volume_usage(&claim, &volume);
+    usage.mount_options = merge_mount_options(usage.mount_options, request.mount_options.clone());
     let mut publish_context = BTreeMap::new();
     if claim.controller_publish {
         let external_node_id = claim.external_node_id.clone();
@@ -169,8 +175,8 @@ async fn claim_host(
     name: String,
 ) -> VolumeResult<VolumeClaimResponse> {
     let create = request.create.as_ref();
-    let create =
-        create.ok_or_else(|| permanent(format!("host volume {name:?} has no create block and needs no claim")))?;
+    let create = create
+        .ok_or_else(|| permanent_error(format!("host volume {name:?} has no create block and needs no claim")))?;
     let CSIVolumeCapability { access_mode, attachment_mode } = capability(request);
     let mut capabilities = vec![HostVolumeCapability { access_mode, attachment_mode }];
     if request.read_only && request.access_mode.is_empty() {
@@ -184,8 +190,8 @@ async fn claim_host(
         plugin_id: create.plugin_id.clone(),
         parameters: create.parameters.clone(),
         requested_capabilities: capabilities,
-        requested_capacity_min_bytes: capacity(&create.capacity_min)?,
-        requested_capacity_max_bytes: capacity(&create.capacity_max)?,
+        requested_capacity_min_bytes: parse_requested_capacity(&create.capacity_min)?,
+        requested_capacity_max_bytes: parse_requested_capacity(&create.capacity_max)?,
         ..HostVolume::default()
     };
     let volume = host::ensure(server, allocation.node_id, volume).await?;
@@ -209,26 +215,26 @@ fn csi_definition(
         force_detach_after: create.force_detach_after,
         mount_options: request.mount_options.clone(),
         requested_capabilities: vec![capability(request)],
-        requested_capacity_min: capacity(&create.capacity_min)?,
-        requested_capacity_max: capacity(&create.capacity_max)?,
+        requested_capacity_min: parse_requested_capacity(&create.capacity_min)?,
+        requested_capacity_max: parse_requested_capacity(&create.capacity_max)?,
         ..CSIVolume::default()
     })
 }
 
 fn capability(request: &VolumeRequest) -> CSIVolumeCapability {
-    let or = |mode: &str, default: &str| if mode.is_empty() { default } else { mode }.to_owned();
+    let mode_or = |mode: &str, default: &str| if mode.is_empty() { default } else { mode }.to_owned();
     CSIVolumeCapability {
-        access_mode: or(&request.access_mode, "single-node-writer"),
-        attachment_mode: or(&request.attachment_mode, "file-system"),
+        access_mode: mode_or(&request.access_mode, "single-node-writer"),
+        attachment_mode: mode_or(&request.attachment_mode, "file-system"),
     }
 }
 
-fn capacity(text: &str) -> VolumeResult<i64> {
-    parse_capacity(text).ok_or_else(|| permanent(format!("invalid capacity {text:?} in the create block")))
+fn parse_requested_capacity(text: &str) -> VolumeResult<i64> {
+    parse_capacity(text).ok_or_else(|| permanent_error(format!("invalid capacity {text:?} in the create block")))
 }
 
 /// The job's file system type and mount flags each replace the volume's.
-fn mount_options(volume: Option<CSIMountOptions>, job: Option<CSIMountOptions>) -> Option<CSIMountOptions> {
+fn merge_mount_options(volume: Option<CSIMountOptions>, job: Option<CSIMountOptions>) -> Option<CSIMountOptions> {
     let Some(job) = job else { return volume };
     let volume = volume.unwrap_or_default();
     Some(CSIMountOptions {

@@ -3,11 +3,11 @@
 use nomadd_model::{CSIControllerInfo, CSIPlugin, VolumeOperation, VolumeOutcome};
 use nomadd_state::State;
 
-use super::{VolumeResult, dispatch, permanent, retryable};
+use super::{VolumeResult, dispatch, permanent_error, retryable_error};
 use crate::server::Server;
 
 pub(super) fn find_plugin(state: &State, id: &str) -> VolumeResult<CSIPlugin> {
-    state.csi_plugins().remove(id).ok_or_else(|| retryable(format!("no CSI plugin named: {id} could be found")))
+    state.csi_plugins().remove(id).ok_or_else(|| retryable_error(format!("no CSI plugin named: {id} could be found")))
 }
 
 /// Whether a plugin has a controller service.
@@ -29,14 +29,14 @@ pub(super) async fn call(server: &Server, plugin: &str, operation: VolumeOperati
         let state = server.state();
         let controller = state.csi_controllers(plugin).next();
         let Some((node, info)) = controller else {
-            let found = find_plugin(&state, plugin)?;
-            if is_required(&found) || found.nodes.is_empty() {
-                return Err(retryable(format!("no healthy controllers for CSI plugin: {plugin}")));
+            let csi_plugin = find_plugin(&state, plugin)?;
+            if is_required(&csi_plugin) || csi_plugin.nodes.is_empty() {
+                return Err(retryable_error(format!("no healthy controllers for CSI plugin: {plugin}")));
             }
-            return Err(permanent(format!("plugin has no controller: {plugin}")));
+            return Err(permanent_error(format!("plugin has no controller: {plugin}")));
         };
-        if let Some(what) = unsupported(&info.controller_info.clone().unwrap_or_default(), &operation) {
-            return Err(permanent(format!("plugin does not support {what}: {plugin}")));
+        if let Some(capability) = missing_capability(&info.controller_info.clone().unwrap_or_default(), &operation) {
+            return Err(permanent_error(format!("plugin does not support {capability}: {plugin}")));
         }
         node.id
     };
@@ -44,8 +44,8 @@ pub(super) async fn call(server: &Server, plugin: &str, operation: VolumeOperati
 }
 
 /// The capability that an operation needs and the controller lacks.
-fn unsupported(info: &CSIControllerInfo, operation: &VolumeOperation) -> Option<&'static str> {
-    let (is_supported, what) = match operation {
+fn missing_capability(info: &CSIControllerInfo, operation: &VolumeOperation) -> Option<&'static str> {
+    let (is_supported, capability) = match operation {
         VolumeOperation::Create { volume } if !volume.clone_id.is_empty() && info.supports_create_delete => {
             (info.supports_clone, "cloning volumes")
         }
@@ -59,5 +59,5 @@ fn unsupported(info: &CSIControllerInfo, operation: &VolumeOperation) -> Option<
         VolumeOperation::ListVolumes { .. } => (info.supports_list_volumes, "listing volumes"),
         _ => return None,
     };
-    (!is_supported).then_some(what)
+    (!is_supported).then_some(capability)
 }

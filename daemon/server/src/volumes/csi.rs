@@ -8,7 +8,10 @@ use nomadd_state::{
 };
 
 use super::release::{self, ClaimKey};
-use super::{Force, VolumeResult, commit, controller, dispatch, key_of, permanent, retryable, validate, with_secrets};
+use super::{
+    Force, VolumeResult, commit, controller, dispatch, permanent_error, retryable_error, validate, volume_key,
+    with_secrets,
+};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring::{self, Owner};
@@ -34,7 +37,7 @@ pub fn read(_: &Server, state: &State, namespace: &str, id: &str) -> EndpointRes
 
 /// Registers volumes that exist at their provider, or updates them.
 pub async fn register(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -> EndpointResult<u64> {
-    Ok(define_all(server, caller, volumes, Origin::Register).await?.0)
+    Ok(create_or_update_all(server, caller, volumes, Origin::Register).await?.0)
 }
 
 /// Creates volumes through their plugins, or updates them.
@@ -43,7 +46,7 @@ pub async fn create(
     caller: &Caller,
     volumes: Vec<CSIVolume>,
 ) -> EndpointResult<(u64, Vec<CSIVolume>)> {
-    define_all(server, caller, volumes, Origin::Create).await
+    create_or_update_all(server, caller, volumes, Origin::Create).await
 }
 
 /// Removes a volume from the state and leaves its data alone.
@@ -55,7 +58,8 @@ pub async fn deregister(
     force: Force,
 ) -> EndpointResult<u64> {
     find(&server.state(), namespace, id)?;
-    let deregister = CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::Yes };
+    let deregister =
+        CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::SkipNode };
     Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
 }
 
@@ -67,7 +71,7 @@ pub async fn delete(
     id: &str,
     secrets: SecretMap,
 ) -> EndpointResult<u64> {
-    let (key, task_server) = (key_of(namespace, id), server.clone());
+    let (key, task_server) = (volume_key(namespace, id), server.clone());
     run_to_completion(server, async move {
         let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
         find(&task_server.state(), &key.namespace, &key.id)?;
@@ -77,9 +81,9 @@ pub async fn delete(
             mark_deleting(&task_server, &key, false).await?;
         }
         deleted.map_err(|error| {
-            let advice =
+            let hint =
                 if error.retryable { "; the plugin may have deleted the data, so repeat the command" } else { "" };
-            EndpointError::refused(format!("{error}{advice}"))
+            EndpointError::refused(format!("{error}{hint}"))
         })
     })
     .await
@@ -98,15 +102,15 @@ pub async fn detach(
     let stored = find(&state, namespace, id)?;
     let mut claims: Vec<_> = stored.claims.iter().filter(|claim| claim.node_id == node).collect();
     // The claim of a running allocation ends the request with an error, so it comes last.
-    claims.sort_by_key(|claim| !state.claim_has_ended(claim));
+    claims.sort_by_key(|claim| !state.is_claim_terminal(claim));
     drop(state);
     let claims = claims.into_iter();
     let claims: Vec<_> =
-        claims.map(|claim| ClaimKey { volume: key_of(namespace, id), alloc_id: claim.alloc_id }).collect();
+        claims.map(|claim| ClaimKey { volume: volume_key(namespace, id), alloc_id: claim.alloc_id }).collect();
     let task_server = server.clone();
     run_to_completion(server, async move {
         for claim in claims {
-            release::on_request(&task_server, &claim, force).await?;
+            release::release_for_detach(&task_server, &claim, force).await?;
         }
         Ok(task_server.state().index())
     })
@@ -128,7 +132,7 @@ pub(super) fn find(state: &State, namespace: &str, id: &str) -> EndpointResult<A
     state.csi_volume(namespace, id).cloned().ok_or_else(|| EndpointError::not_found(format!("volume not found: {id}")))
 }
 
-async fn define_all(
+async fn create_or_update_all(
     server: &Server,
     _caller: &Caller,
     volumes: Vec<CSIVolume>,
@@ -143,9 +147,9 @@ async fn define_all(
     run_to_completion(server, async move {
         let (mut index, mut views) = (0, Vec::new());
         for volume in volumes {
-            let key = key_of(&volume.namespace, &volume.id);
+            let key = volume_key(&volume.namespace, &volume.id);
             let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
-            index = define(&task_server, volume, origin).await?;
+            index = create_or_update(&task_server, volume, origin).await?;
             views.extend(read(&task_server, &task_server.state(), &key.namespace, &key.id)?);
         }
         Ok((index, views))
@@ -154,7 +158,7 @@ async fn define_all(
 }
 
 /// Creates, registers or updates one validated volume. The caller holds its lock.
-pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origin) -> VolumeResult<u64> {
+pub(super) async fn create_or_update(server: &Server, mut volume: CSIVolume, origin: Origin) -> VolumeResult<u64> {
     let state = server.state();
     let old = state.csi_volume(&volume.namespace, &volume.id).cloned();
     let plugin = controller::find_plugin(&state, &volume.plugin_id)?;
@@ -164,22 +168,22 @@ pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origi
         volume.name = old.as_ref().map_or(&volume.id, |old| &old.volume.name).clone();
     }
     match &old {
-        Some(old) => inherit(&mut volume, &old.volume)?,
+        Some(old) => inherit_provider_fields(&mut volume, &old.volume)?,
         None if origin == Origin::Register && volume.external_id.is_empty() => {
-            return Err(permanent(
+            return Err(permanent_error(
                 "missing external_id: register needs the ID that the storage provider gave the volume",
             ));
         }
         None => volume.topologies = volume.requested_topologies.clone().unwrap_or_default().required,
     }
-    state.check_csi_volume(&volume).map_err(permanent)?;
+    state.check_csi_volume(&volume).map_err(permanent_error)?;
     drop(state);
     // Encrypted first: if this failed after the plugin's call, its volume would be left without a record.
     let owner = Owner::CsiVolume { namespace: &volume.namespace, id: &volume.id };
     let secrets = if volume.secrets.is_empty() {
         None
     } else {
-        Some(keyring::encrypt(server, owner, &volume.secrets).await.map_err(retryable)?)
+        Some(keyring::encrypt(server, owner, &volume.secrets).await.map_err(retryable_error)?)
     };
     let plugin = volume.plugin_id.clone();
     if old.is_none() && origin == Origin::Create {
@@ -202,9 +206,9 @@ pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origi
 }
 
 /// An update keeps the fields that the provider has set.
-fn inherit(volume: &mut CSIVolume, old: &CSIVolume) -> VolumeResult<()> {
+fn inherit_provider_fields(volume: &mut CSIVolume, old: &CSIVolume) -> VolumeResult<()> {
     if (1..old.capacity).contains(&volume.requested_capacity_max) {
-        return Err(permanent(format!(
+        return Err(permanent_error(format!(
             "capacity_max ({} bytes) is less than the volume's capacity ({} bytes), and volumes cannot shrink",
             volume.requested_capacity_max, old.capacity
         )));
@@ -233,7 +237,7 @@ async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> V
     let volume = CSIVolume { capacity: expanded.capacity, ..volume.clone() };
     for claim in old.claims.iter().filter(|claim| expanded.node_expansion_required && claim.state == ClaimPhase::Taken)
     {
-        let usage = release::usage_of(claim, &volume);
+        let usage = release::volume_usage(claim, &volume);
         let operation = VolumeOperation::NodeExpand { volume: volume.clone(), alloc_id: claim.alloc_id, usage };
         dispatch::run(server, claim.node_id, operation).await?;
     }

@@ -5,7 +5,7 @@ use nomadd_rpc::{Method, NodeVolumeResult, RpcError, VolumeRelayRequest, VolumeR
 use nomadd_runtime::TaskKind;
 use tokio::sync::mpsc;
 
-use super::retryable;
+use super::retryable_error;
 use crate::peers::with_timeout;
 use crate::server::Server;
 use crate::streams::{OPERATION_TIMEOUT, OperationResult};
@@ -13,19 +13,19 @@ use crate::streams::{OPERATION_TIMEOUT, OperationResult};
 /// Runs an operation on a node and waits for its result. Errors of the transport are retryable.
 pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
     if server.streams().is_live(node) {
-        return run_here(server, node, operation).await;
+        return run_locally(server, node, operation).await;
     }
     match server.find_server_for_node(node).await {
-        Some(other) => with_timeout(OPERATION_TIMEOUT, relay(server, &other.address, node, operation))
+        Some(peer) => with_timeout(OPERATION_TIMEOUT, relay(server, &peer.address, node, operation))
             .await
             .unwrap_or_else(|error| {
-                Err(retryable(format!("node {} cannot be reached through {}: {error}", node.short(), other.name)))
+                Err(retryable_error(format!("node {} cannot be reached through {}: {error}", node.short(), peer.name)))
             }),
-        None => run_here(server, node, operation).await,
+        None => run_locally(server, node, operation).await,
     }
 }
 
-async fn run_here(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
+async fn run_locally(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
     server.streams().run_operation(node, server.runtime().seeds.id(), operation).await
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn serve_relay(
     let operation = operation.ok_or_else(|| RpcError::Refused("the request has no volume operation".to_owned()))?;
     let (tasks, server) = (&server.runtime().tasks, server.clone());
     tasks.spawn(TaskKind::Request, async move {
-        let response = match run_here(&server, node_id, operation).await {
+        let response = match run_locally(&server, node_id, operation).await {
             Ok(outcome) => VolumeRelayResponse { outcome, error: None },
             Err(error) => VolumeRelayResponse { error: Some(error), ..VolumeRelayResponse::default() },
         };
@@ -64,14 +64,14 @@ pub(crate) fn serve_relay(
 
 /// Accepts the result of an authenticated node. A result without a waiting caller is dropped, and the operation will be
 /// retried.
-pub(crate) async fn take_result(server: &Server, result: NodeVolumeResult) -> Result<(), RpcError> {
+pub(crate) async fn handle_result(server: &Server, result: NodeVolumeResult) -> Result<(), RpcError> {
     let node = result.node_id;
     let outcome = result.error.clone().map_or_else(|| Ok(result.outcome.clone()), Err);
-    if !server.streams().complete(node, &result.order.0, outcome)
+    if !server.streams().complete_operation(node, &result.request_id.0, outcome)
         && !server.streams().is_connected(node)
-        && let Some(other) = server.find_server_for_node(node).await
+        && let Some(peer) = server.find_server_for_node(node).await
     {
-        server.dial(&other.address)?.call(Method::NodeVolumeResult, encode(&result)?).await?;
+        server.dial(&peer.address)?.call(Method::NodeVolumeResult, encode(&result)?).await?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use nomadd_scheduler::target::Target;
 use nomadd_state::{Command, HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, JobKey, State, StickyClaimDelete};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Force, VolumeResult, commit, dispatch, key_of, permanent, validate};
+use super::{Force, VolumeResult, commit, dispatch, permanent_error, validate, volume_key};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::operator::run_to_completion;
@@ -20,7 +20,7 @@ const DEFAULT_PLUGIN: &str = "mkdir";
 
 /// Creates a volume through its plugin on a feasible node; with an ID, updates that volume.
 pub async fn create(server: &Server, _caller: &Caller, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
-    define(server, to_create(volume)).await
+    create_or_update(server, prepare_for_create(volume)).await
 }
 
 /// Makes a directory that exists on a node a volume; with an ID, updates that volume.
@@ -31,7 +31,7 @@ pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> 
     if !volume.host_path.starts_with('/') {
         return Err(EndpointError::bad_request("cannot register volume: an absolute host path is required"));
     }
-    define(server, HostVolume { plugin_id: String::new(), ..volume }).await
+    create_or_update(server, HostVolume { plugin_id: String::new(), ..volume }).await
 }
 
 /// Deletes a volume that no allocation uses. With `force`, its record is removed even if its node cannot delete it.
@@ -44,7 +44,7 @@ pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str
         let volume = find(&task_server.state(), &volume.namespace, &volume.id)?;
         mark_deleting(&task_server, &volume, true).await?;
         if let Err(error) = delete_on_node(&task_server, &volume).await
-            && force == Force::No
+            && force == Force::RequireNode
         {
             mark_deleting(&task_server, &volume, false).await?;
             return Err(EndpointError::refused(format!(
@@ -67,15 +67,18 @@ pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id
 
 /// Returns the volume of a job's `create` block on a node, and creates it if it is missing.
 pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) -> VolumeResult<HostVolume> {
-    let volume = validate::host(&server.state(), to_create(volume)).map_err(permanent)?;
+    let volume = validate::host(&server.state(), prepare_for_create(volume)).map_err(permanent_error)?;
     let _lock = lock(server, &volume).await;
-    let stored = server.state().host_volume_on(node, &volume.name).cloned();
+    let stored = server.state().host_volume_on_node(node, &volume.name).cloned();
     match stored {
         Some(stored) if stored.volume.namespace != volume.namespace => {
-            return Err(permanent(format!("host volume {:?} on this node belongs to another namespace", volume.name)));
+            return Err(permanent_error(format!(
+                "host volume {:?} on this node belongs to another namespace",
+                volume.name
+            )));
         }
         Some(stored) if stored.deleting => {
-            return Err(super::retryable(format!("host volume {:?} is being deleted", volume.name)));
+            return Err(super::retryable_error(format!("host volume {:?} is being deleted", volume.name)));
         }
         Some(stored) if !stored.volume.host_path.is_empty() => {
             // The node sends this request because it does not have the volume, as after the loss of its state.
@@ -89,10 +92,11 @@ pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) ->
 
 /// Finishes a deletion that an earlier leader marked. If the node fails, the volume stays and the operator can retry.
 pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> VolumeResult<()> {
-    let marked = || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
-    let Some(stored) = marked() else { return Ok(()) };
+    let find_deleting =
+        || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
+    let Some(stored) = find_deleting() else { return Ok(()) };
     let _lock = lock(server, &stored.volume).await;
-    let Some(stored) = marked() else { return Ok(()) };
+    let Some(stored) = find_deleting() else { return Ok(()) };
     match delete_on_node(server, &stored.volume).await {
         Ok(()) => remove(server, &stored.volume).await.map(drop),
         Err(error) if error.retryable => Err(error),
@@ -103,19 +107,19 @@ pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> VolumeResu
     }
 }
 
-fn to_create(volume: HostVolume) -> HostVolume {
+fn prepare_for_create(volume: HostVolume) -> HostVolume {
     let plugin_id = if volume.plugin_id.is_empty() { DEFAULT_PLUGIN.to_owned() } else { volume.plugin_id.clone() };
     HostVolume { plugin_id, host_path: String::new(), capacity_bytes: 0, ..volume }
 }
 
-async fn define(server: &Server, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
+async fn create_or_update(server: &Server, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     let state = server.state();
     let mut volume = validate::host(&state, volume)?;
     if volume.id.is_empty() {
         volume.node_id = select_node(&state, &volume)?.to_string();
     } else {
         let old = find(&state, &volume.namespace, &volume.id)?;
-        inherit(&mut volume, &old)?;
+        prepare_update(&mut volume, &old)?;
     }
     drop(state);
     let task_server = server.clone();
@@ -127,20 +131,20 @@ async fn define(server: &Server, volume: HostVolume) -> EndpointResult<(u64, Hos
 }
 
 /// Checks an update, and completes it from the stored volume.
-fn inherit(volume: &mut HostVolume, old: &HostVolume) -> EndpointResult<()> {
-    let refuse =
+fn prepare_update(volume: &mut HostVolume, old: &HostVolume) -> EndpointResult<()> {
+    let reject =
         |text: &str| Err(EndpointError::bad_request(format!("validating volume {:?} update failed: {text}", old.id)));
     if !volume.node_id.is_empty() && volume.node_id != old.node_id {
-        return refuse("node ID cannot be updated");
+        return reject("node ID cannot be updated");
     }
     if volume.name != old.name || volume.plugin_id != old.plugin_id {
-        return refuse("name and plugin cannot be updated");
+        return reject("name and plugin cannot be updated");
     }
     if !volume.node_pool.is_empty() && volume.node_pool != old.node_pool {
-        return refuse("node pool cannot be updated");
+        return reject("node pool cannot be updated");
     }
     if (1..old.capacity_bytes).contains(&volume.requested_capacity_max_bytes) {
-        return refuse("capacity_max is less than the volume's capacity, and volumes cannot shrink");
+        return reject("capacity_max is less than the volume's capacity, and volumes cannot shrink");
     }
     volume.node_id.clone_from(&old.node_id);
     Ok(())
@@ -148,11 +152,11 @@ fn inherit(volume: &mut HostVolume, old: &HostVolume) -> EndpointResult<()> {
 
 /// The first node that is ready, has the plugin, meets pool and constraints, and has no volume of that name.
 fn select_node(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
-    let is_named = |node: &Node| volume.node_id.is_empty() || volume.node_id == node.id.to_string();
+    let is_requested = |node: &Node| volume.node_id.is_empty() || volume.node_id == node.id.to_string();
     let (mut existing, mut infeasible) = (0, 0);
-    for node in state.nodes().filter(|node| is_named(node)) {
-        let stored = state.host_volume_on(node.id, &volume.name);
-        if stored.is_some_and(|stored| is_unfinished(&stored.volume, volume)) && is_feasible(node, volume) {
+    for node in state.nodes().filter(|node| is_requested(node)) {
+        let stored = state.host_volume_on_node(node.id, &volume.name);
+        if stored.is_some_and(|stored| is_unfinished_attempt(&stored.volume, volume)) && is_feasible(node, volume) {
             return Ok(node.id);
         } else if stored.is_some() || node.host_volumes.contains_key(&volume.name) {
             existing += 1;
@@ -183,35 +187,39 @@ fn is_feasible(node: &Node, volume: &HostVolume) -> bool {
         && node.has_feature(Feature::DynamicHostVolumes)
         && (volume.plugin_id.is_empty() || node.attributes.contains_key(plugin.as_str()))
         && (matches!(volume.node_pool.as_str(), "" | "all") || *node.node_pool == *volume.node_pool)
-        && volume.constraints.iter().all(|wanted| {
-            let (left, right) = (Target::parse(&wanted.l_target), Target::parse(&wanted.r_target));
-            constraint::check(&wanted.operand, left.resolve(node, &id), right.resolve(node, &id))
+        && volume.constraints.iter().all(|required| {
+            let (left, right) = (Target::parse(&required.l_target), Target::parse(&required.r_target));
+            constraint::check(&required.operand, left.resolve(node, &id), right.resolve(node, &id))
         })
 }
 
 /// Whether a stored volume is an earlier attempt at this request.
-fn is_unfinished(stored: &HostVolume, request: &HostVolume) -> bool {
+fn is_unfinished_attempt(stored: &HostVolume, request: &HostVolume) -> bool {
     stored.host_path.is_empty() && stored.namespace == request.namespace && stored.plugin_id == request.plugin_id
 }
 
 /// Stores a volume, creates it on its node, and stores the result. The caller holds its lock.
 async fn provision(server: &Server, mut volume: HostVolume) -> VolumeResult<(u64, HostVolume)> {
     let state = server.state();
-    let node = node_of(&state, &volume)?;
+    let node = volume_node(&state, &volume)?;
     let (node_id, is_new) = (node.id, volume.id.is_empty());
     volume.node_pool = node.node_pool.to_string();
-    let earlier = if is_new {
-        state.host_volume_on(node_id, &volume.name).filter(|stored| is_unfinished(&stored.volume, &volume))
+    let existing = if is_new {
+        state.host_volume_on_node(node_id, &volume.name).filter(|stored| is_unfinished_attempt(&stored.volume, &volume))
     } else {
-        Some(state.host_volume(&volume.namespace, &volume.id).ok_or_else(|| permanent("the volume was deleted"))?)
+        Some(
+            state
+                .host_volume(&volume.namespace, &volume.id)
+                .ok_or_else(|| permanent_error("the volume was deleted"))?,
+        )
     };
-    if !is_new && earlier.is_some_and(|old| state.host_volume_users(old).next().is_some()) {
-        return Err(permanent(format!("cannot update volume {}: it is in use by allocations", volume.id)));
+    if !is_new && existing.is_some_and(|old| state.host_volume_users(old).next().is_some()) {
+        return Err(permanent_error(format!("cannot update volume {}: it is in use by allocations", volume.id)));
     }
-    let earlier = earlier.map(|stored| stored.volume.clone());
+    let existing = existing.map(|stored| stored.volume.clone());
     drop(state);
-    match &earlier {
-        Some(earlier) => volume.id.clone_from(&earlier.id),
+    match &existing {
+        Some(existing) => volume.id.clone_from(&existing.id),
         None => {
             volume.id = ObjectId::from_random(server.runtime().seeds.id()).to_string();
             upsert(server, HostVolume { host_path: String::new(), ..volume.clone() }, Some(0)).await?;
@@ -222,7 +230,7 @@ async fn provision(server: &Server, mut volume: HostVolume) -> VolumeResult<(u64
         Ok(created) => (volume.host_path, volume.capacity_bytes) = (created.host_path, created.capacity),
         Err(error) => {
             // After a retryable error the node may have created the volume, so its record stays.
-            if earlier.is_none()
+            if existing.is_none()
                 && !error.retryable
                 && let Err(error) = remove(server, &volume).await
             {
@@ -250,15 +258,15 @@ fn operation_for(volume: &HostVolume) -> VolumeOperation {
 }
 
 async fn delete_on_node(server: &Server, volume: &HostVolume) -> VolumeResult<()> {
-    let node = node_of(&server.state(), volume)?.id;
+    let node = volume_node(&server.state(), volume)?.id;
     dispatch::run(server, node, VolumeOperation::HostDelete { volume: volume.clone() }).await.map(drop)
 }
 
-fn node_of<'a>(state: &'a State, volume: &HostVolume) -> VolumeResult<&'a Node> {
+fn volume_node<'a>(state: &'a State, volume: &HostVolume) -> VolumeResult<&'a Node> {
     match volume.node_id.parse().ok().and_then(|id| state.node(id)) {
-        Some(node) if node.status == NodeStatus::Down => Err(permanent(format!("node {} is down", node.id))),
+        Some(node) if node.status == NodeStatus::Down => Err(permanent_error(format!("node {} is down", node.id))),
         Some(node) => Ok(node),
-        None => Err(permanent(format!("node {} no longer exists", volume.node_id))),
+        None => Err(permanent_error(format!("node {} no longer exists", volume.node_id))),
     }
 }
 
@@ -268,7 +276,7 @@ fn find(state: &State, namespace: &str, id: &str) -> EndpointResult<HostVolume> 
 }
 
 async fn lock(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
-    server.volumes().host_volumes.lock((key_of(&volume.namespace, &volume.name), volume.node_id.clone())).await
+    server.volumes().host_volumes.lock((volume_key(&volume.namespace, &volume.name), volume.node_id.clone())).await
 }
 
 async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -> VolumeResult<u64> {
@@ -276,11 +284,11 @@ async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -
 }
 
 async fn mark_deleting(server: &Server, volume: &HostVolume, deleting: bool) -> VolumeResult<u64> {
-    let JobKey { namespace, id } = key_of(&volume.namespace, &volume.id);
+    let JobKey { namespace, id } = volume_key(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDeleting(HostVolumeDeleting { namespace, id, deleting })).await
 }
 
 async fn remove(server: &Server, volume: &HostVolume) -> VolumeResult<u64> {
-    let JobKey { namespace, id } = key_of(&volume.namespace, &volume.id);
+    let JobKey { namespace, id } = volume_key(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDelete(HostVolumeDelete { namespace, id })).await
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// Dead entries are removed when the map has grown to a multiple of this.
-const SWEEP_EVERY: usize = 64;
+const SWEEP_THRESHOLD: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct KeyedLock<K>(Mutex<BTreeMap<K, Weak<AsyncMutex<()>>>>);
@@ -28,7 +28,7 @@ impl<K: Ord> KeyedLock<K> {
         if let Some(mutex) = locks.get(&key).and_then(Weak::upgrade) {
             return mutex;
         }
-        if locks.len().is_multiple_of(SWEEP_EVERY) {
+        if locks.len().is_multiple_of(SWEEP_THRESHOLD) {
             locks.retain(|_, mutex| mutex.strong_count() > 0);
         }
         let mutex = Arc::default();

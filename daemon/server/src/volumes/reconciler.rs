@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::release::{self, ClaimKey};
-use super::{VolumeResult, csi, host, key_of};
+use super::{VolumeResult, csi, host, volume_key};
 use crate::server::Server;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -26,38 +26,40 @@ const DEBOUNCE: Duration = Duration::from_millis(20);
 
 /// An unfinished volume operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Work {
+enum WorkItem {
     Release(ClaimKey),
     DeleteCsiVolume(JobKey),
     DeleteHostVolume(JobKey),
 }
 
 /// The work that can be done now, and when more becomes due.
-fn decide(state: &State, now: Time) -> (Vec<Work>, Option<Time>) {
+fn decide(state: &State, now: Time) -> (Vec<WorkItem>, Option<Time>) {
     let (mut work, mut next) = (Vec::new(), None);
     for stored in state.csi_volumes() {
-        let key = || key_of(&stored.volume.namespace, &stored.volume.id);
-        work.extend(stored.deleting.then(|| Work::DeleteCsiVolume(key())));
+        let key = || volume_key(&stored.volume.namespace, &stored.volume.id);
+        work.extend(stored.deleting.then(|| WorkItem::DeleteCsiVolume(key())));
         for claim in &stored.claims {
-            match state.next_release(stored, claim, now) {
+            match state.next_release_action(stored, claim, now) {
                 ReleaseAction::Keep | ReleaseAction::WaitForOperator => {}
                 ReleaseAction::WaitUntil(time) => next = Some(next.map_or(time, |next: Time| next.min(time))),
                 ReleaseAction::Commit(_) | ReleaseAction::UnpublishNode | ReleaseAction::DetachController => {
-                    work.push(Work::Release(ClaimKey { volume: key(), alloc_id: claim.alloc_id }));
+                    work.push(WorkItem::Release(ClaimKey { volume: key(), alloc_id: claim.alloc_id }));
                 }
             }
         }
     }
     let deleting = state.host_volumes().filter(|stored| stored.deleting);
-    work.extend(deleting.map(|stored| Work::DeleteHostVolume(key_of(&stored.volume.namespace, &stored.volume.id))));
+    work.extend(
+        deleting.map(|stored| WorkItem::DeleteHostVolume(volume_key(&stored.volume.namespace, &stored.volume.id))),
+    );
     (work, next)
 }
 
 pub(crate) async fn run(server: Server) {
     let volumes = server.watch([Table::CsiVolumes, Table::HostVolumes].map(WatchKey::Table));
-    let holders = server.watch([Table::Nodes, Table::Allocations].map(WatchKey::Table));
-    let (finished, mut finishes) = mpsc::channel(64);
-    let mut running: BTreeMap<Work, JoinHandle<Option<()>>> = BTreeMap::new();
+    let claim_holders = server.watch([Table::Nodes, Table::Allocations].map(WatchKey::Table));
+    let (finished_tx, mut finished_rx) = mpsc::channel(64);
+    let mut running: BTreeMap<WorkItem, JoinHandle<Option<()>>> = BTreeMap::new();
     loop {
         // A task that has panicked has not reported its end.
         running.retain(|_, task| !task.is_finished());
@@ -69,41 +71,41 @@ pub(crate) async fn run(server: Server) {
             running.entry(work).or_insert_with_key(|work| {
                 server
                     .leader_tasks()
-                    .spawn(TaskKind::LeaderDuty, perform(server.clone(), work.clone(), finished.clone()))
+                    .spawn(TaskKind::LeaderLoop, run_with_retries(server.clone(), work.clone(), finished_tx.clone()))
             });
         }
-        let pause = next.map_or(MAX_SLEEP, |next| next.since(server.now()).to_std().min(MAX_SLEEP));
+        let sleep_time = next.map_or(MAX_SLEEP, |next| next.since(server.now()).to_std().min(MAX_SLEEP));
         tokio::select! {
             () = volumes.changed() => {}
-            () = holders.changed(), if has_claims => {}
-            () = tokio::time::sleep(pause), if has_claims || !running.is_empty() => {}
-            Some(work) = finishes.recv() => drop(running.remove(&work)),
+            () = claim_holders.changed(), if has_claims => {}
+            () = tokio::time::sleep(sleep_time), if has_claims || !running.is_empty() => {}
+            Some(work) = finished_rx.recv() => drop(running.remove(&work)),
         }
         tokio::time::sleep(DEBOUNCE).await;
-        while let Ok(work) = finishes.try_recv() {
+        while let Ok(work) = finished_rx.try_recv() {
             running.remove(&work);
         }
     }
 }
 
 /// Retries a work item with backoff until it succeeds or cannot proceed.
-async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
+async fn run_with_retries(server: Server, work: WorkItem, finished_tx: mpsc::Sender<WorkItem>) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 0.25);
-    let mut logged = None;
+    let mut last_error = None;
     while let Err(error) = attempt(&server, &work).await {
-        if logged.as_ref() != Some(&error) {
+        if last_error.as_ref() != Some(&error) {
             tracing::warn!(?work, %error, "a volume operation failed; retrying");
-            logged = Some(error);
+            last_error = Some(error);
         }
         backoff.sleep().await;
     }
-    let _loop_ended = finished.send(work).await;
+    let _loop_ended = finished_tx.send(work).await;
 }
 
-async fn attempt(server: &Server, work: &Work) -> VolumeResult<()> {
+async fn attempt(server: &Server, work: &WorkItem) -> VolumeResult<()> {
     match work {
-        Work::Release(claim) => release::advance(server, claim).await.map(drop),
-        Work::DeleteCsiVolume(key) => {
+        WorkItem::Release(claim) => release::advance(server, claim).await.map(drop),
+        WorkItem::DeleteCsiVolume(key) => {
             let _lock = server.volumes().csi_volumes.lock(key.clone()).await;
             match csi::finish_deletion(server, key, SecretMap::default()).await {
                 // The request's secrets were lost with the earlier leader, so the operator has to retry.
@@ -114,6 +116,6 @@ async fn attempt(server: &Server, work: &Work) -> VolumeResult<()> {
                 other => other.map(drop),
             }
         }
-        Work::DeleteHostVolume(key) => host::resume_deletion(server, key).await,
+        WorkItem::DeleteHostVolume(key) => host::resume_deletion(server, key).await,
     }
 }

@@ -1,14 +1,14 @@
-//! Performs the release of one CSI claim. `State::next_release` decides each step, with the fencing rules, and each step is
+//! Performs the release of one CSI claim. `State::next_release_action` decides each step, with the fencing rules, and each step is
 //! committed before the next begins, so any leader can continue.
 
 use nomadd_model::{AllocationId, CSIVolume, VolumeOperation, VolumeUsage};
 use nomadd_state::{Command, CsiClaimRelease, JobKey, ReleaseAction, ReleaseStep, StoredClaim};
 
-use super::{Force, VolumeResult, commit, controller, dispatch, permanent, with_secrets};
+use super::{Force, VolumeResult, commit, controller, dispatch, permanent_error, with_secrets};
 use crate::server::Server;
 
 /// The longest error text that a claim stores, in characters.
-const MAX_ERROR: usize = 512;
+const MAX_ERROR_CHARS: usize = 512;
 /// A release has fewer steps than this; the bound keeps a step that changes nothing from being repeated without
 /// backoff.
 const MAX_STEPS: usize = 8;
@@ -21,7 +21,7 @@ pub(super) struct ClaimKey {
 }
 
 /// How a claim uses its volume.
-pub(super) fn usage_of(claim: &StoredClaim, volume: &CSIVolume) -> VolumeUsage {
+pub(super) fn volume_usage(claim: &StoredClaim, volume: &CSIVolume) -> VolumeUsage {
     VolumeUsage {
         access_mode: claim.access_mode.clone(),
         attachment_mode: claim.attachment_mode.clone(),
@@ -38,9 +38,10 @@ pub(super) async fn advance(server: &Server, key: &ClaimKey) -> VolumeResult<Opt
         let state = server.state();
         let Some(stored) = state.csi_volume(&key.volume.namespace, &key.volume.id) else { return Ok(None) };
         let Some(claim) = stored.claim(key.alloc_id).cloned() else { return Ok(None) };
-        let (action, volume) = (state.next_release(stored, &claim, server.now()), with_secrets(server, &state, stored));
+        let (action, volume) =
+            (state.next_release_action(stored, &claim, server.now()), with_secrets(server, &state, stored));
         drop(state);
-        let done = match action {
+        let step_result = match action {
             ReleaseAction::Commit(step) => Ok(step),
             ReleaseAction::UnpublishNode => {
                 drop(lock);
@@ -51,35 +52,35 @@ pub(super) async fn advance(server: &Server, key: &ClaimKey) -> VolumeResult<Opt
                 return Ok(Some(action));
             }
         };
-        match done {
-            Ok(step) => record(server, key, claim.create_index, step, "").await?,
+        match step_result {
+            Ok(step) => commit_step(server, key, claim.create_index, step, "").await?,
             Err(error) => {
-                let message: String = error.message.chars().take(MAX_ERROR).collect();
+                let message: String = error.message.chars().take(MAX_ERROR_CHARS).collect();
                 if *claim.error != *message {
-                    record(server, key, claim.create_index, ReleaseStep::Failed, &message).await?;
+                    commit_step(server, key, claim.create_index, ReleaseStep::Failed, &message).await?;
                 }
                 return Err(error);
             }
         };
     }
-    Err(super::retryable("the release of the claim makes no progress"))
+    Err(super::retryable_error("the release of the claim makes no progress"))
 }
 
 /// Releases a claim for `volume detach`, or returns the reason why it cannot.
-pub(super) async fn on_request(server: &Server, key: &ClaimKey, force: Force) -> VolumeResult<()> {
+pub(super) async fn release_for_detach(server: &Server, key: &ClaimKey, force: Force) -> VolumeResult<()> {
     let alloc = key.alloc_id.short();
-    let outcome = match advance(server, key).await {
+    let blocker = match advance(server, key).await {
         Ok(None) => return Ok(()),
         Ok(Some(ReleaseAction::Keep)) => {
-            return Err(permanent(format!("volume in use: allocation {alloc} has not ended; stop it first")));
+            return Err(permanent_error(format!("volume in use: allocation {alloc} has not ended; stop it first")));
         }
-        Ok(Some(_)) => permanent(format!(
+        Ok(Some(_)) => permanent_error(format!(
             "the node has not confirmed that allocation {alloc} no longer uses the volume; if the node is switched off or cannot reach the storage, repeat with -force"
         )),
         Err(error) => error,
     };
-    if force == Force::No {
-        return Err(outcome);
+    if force == Force::RequireNode {
+        return Err(blocker);
     }
     tracing::warn!(volume = %key.volume.id, %alloc, "an operator forces the release of a volume claim");
     let _lock = server.volumes().csi_volumes.lock(key.volume.clone()).await;
@@ -87,18 +88,19 @@ pub(super) async fn on_request(server: &Server, key: &ClaimKey, force: Force) ->
     let Some(stored) = state.csi_volume(&key.volume.namespace, &key.volume.id) else { return Ok(()) };
     let Some(claim) = stored.claim(key.alloc_id) else { return Ok(()) };
     // Many providers refuse to attach a volume elsewhere until it is detached, so that is tried first.
-    let node_is_done = stored.claims.iter().all(|other| other.node_id != claim.node_id || state.claim_has_ended(other));
+    let node_claims_ended =
+        stored.claims.iter().all(|other| other.node_id != claim.node_id || state.is_claim_terminal(other));
     if claim.controller_publish
-        && node_is_done
+        && node_claims_ended
         && let Err(error) = detach(server, claim, with_secrets(server, &state, stored)).await
     {
         tracing::warn!(volume = %key.volume.id, %error, "the controller did not detach the volume; its claim is freed regardless");
     }
-    record(server, key, claim.create_index, ReleaseStep::Force, "").await.map(drop)
+    commit_step(server, key, claim.create_index, ReleaseStep::Force, "").await.map(drop)
 }
 
 /// Commits one step. It applies only to the claim that was created at that index.
-pub(super) async fn record(
+pub(super) async fn commit_step(
     server: &Server,
     key: &ClaimKey,
     claim_index: u64,
@@ -120,7 +122,7 @@ pub(super) async fn record(
 async fn unpublish(server: &Server, claim: &StoredClaim, volume: VolumeResult<CSIVolume>) -> VolumeResult<ReleaseStep> {
     let volume = volume?;
     let operation =
-        VolumeOperation::NodeUnpublish { alloc_id: claim.alloc_id, usage: usage_of(claim, &volume), volume };
+        VolumeOperation::NodeUnpublish { alloc_id: claim.alloc_id, usage: volume_usage(claim, &volume), volume };
     dispatch::run(server, claim.node_id, operation).await?;
     Ok(ReleaseStep::NodeUnpublished)
 }
@@ -128,7 +130,7 @@ async fn unpublish(server: &Server, claim: &StoredClaim, volume: VolumeResult<CS
 async fn detach(server: &Server, claim: &StoredClaim, volume: VolumeResult<CSIVolume>) -> VolumeResult<ReleaseStep> {
     let volume = volume?;
     // A deposed leader must not detach a volume that its successor has attached again.
-    server.barrier().await.map_err(super::retryable)?;
+    server.barrier().await.map_err(super::retryable_error)?;
     let plugin = volume.plugin_id.clone();
     let operation = VolumeOperation::Detach { volume, external_node_id: claim.external_node_id.clone() };
     controller::call(server, &plugin, operation).await?;

@@ -6,9 +6,9 @@ use nomadd_state::State;
 use crate::error::{EndpointError, EndpointResult};
 
 /// The longest ID or name of a volume, in bytes; the CSI specification's limit for strings.
-const MAX_NAME: usize = 128;
+const MAX_NAME_BYTES: usize = 128;
 /// The maximum size of a volume's definition in bytes, secrets included.
-const MAX_DEFINITION: usize = 64 << 10;
+const MAX_DEFINITION_BYTES: usize = 64 << 10;
 const ATTACHMENT_MODES: [&str; 2] = ["file-system", "block-device"];
 const CSI_ACCESS_MODES: [&str; 5] = [
     "single-node-reader-only",
@@ -23,7 +23,7 @@ const HOST_ACCESS_MODES: [&str; 4] =
 /// Returns the fields of a CSI volume that an operator may set, and resets those that servers compute.
 pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume> {
     let mut problems = Vec::new();
-    size(&request, &mut problems)?;
+    check_size(&request, &mut problems)?;
     let mut capabilities = request.requested_capabilities;
     // Files for Nomad 1.0 and older have one pair of modes at the top level.
     if capabilities.is_empty() && !(request.access_mode.is_empty() && request.attachment_mode.is_empty()) {
@@ -33,7 +33,7 @@ pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume
     let volume = CSIVolume {
         name: request.name,
         id: request.id,
-        namespace: or_default(request.namespace),
+        namespace: namespace_or_default(request.namespace),
         plugin_id: request.plugin_id,
         external_id: request.external_id,
         snapshot_id: request.snapshot_id,
@@ -49,8 +49,14 @@ pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume
         requested_topologies: request.requested_topologies,
         ..CSIVolume::default()
     };
-    name("volume ID", &volume.id, &mut problems);
-    common(state, &volume.namespace, volume.requested_capacity_min, volume.requested_capacity_max, &mut problems);
+    check_name("volume ID", &volume.id, &mut problems);
+    check_namespace_and_capacity(
+        state,
+        &volume.namespace,
+        volume.requested_capacity_min,
+        volume.requested_capacity_max,
+        &mut problems,
+    );
     if volume.plugin_id.is_empty() {
         problems.push("missing plugin ID".to_owned());
     }
@@ -64,24 +70,24 @@ pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume
         problems.push("must include at least one capability block".to_owned());
     }
     for CSIVolumeCapability { access_mode, attachment_mode } in &volume.requested_capabilities {
-        mode("access mode", access_mode, &CSI_ACCESS_MODES, &mut problems);
-        mode("attachment mode", attachment_mode, &ATTACHMENT_MODES, &mut problems);
+        check_mode("access mode", access_mode, &CSI_ACCESS_MODES, &mut problems);
+        check_mode("attachment mode", attachment_mode, &ATTACHMENT_MODES, &mut problems);
     }
-    finish(&problems).map(|()| volume)
+    into_result(&problems).map(|()| volume)
 }
 
 /// Checks a host volume, and gives it the default capability if it has none.
 pub(super) fn host(state: &State, mut volume: HostVolume) -> EndpointResult<HostVolume> {
     let mut problems = Vec::new();
     volume.allocations.clear();
-    size(&volume, &mut problems)?;
-    volume.namespace = or_default(volume.namespace);
+    check_size(&volume, &mut problems)?;
+    volume.namespace = namespace_or_default(volume.namespace);
     if volume.requested_capabilities.is_empty() {
         let (access_mode, attachment_mode) = ("single-node-writer".to_owned(), "file-system".to_owned());
         volume.requested_capabilities.push(HostVolumeCapability { access_mode, attachment_mode });
     }
-    name("name", &volume.name, &mut problems);
-    common(
+    check_name("name", &volume.name, &mut problems);
+    check_namespace_and_capacity(
         state,
         &volume.namespace,
         volume.requested_capacity_min_bytes,
@@ -89,8 +95,8 @@ pub(super) fn host(state: &State, mut volume: HostVolume) -> EndpointResult<Host
         &mut problems,
     );
     for HostVolumeCapability { access_mode, attachment_mode } in &volume.requested_capabilities {
-        mode("access mode", access_mode, &HOST_ACCESS_MODES, &mut problems);
-        mode("attachment mode", attachment_mode, &ATTACHMENT_MODES, &mut problems);
+        check_mode("access mode", access_mode, &HOST_ACCESS_MODES, &mut problems);
+        check_mode("attachment mode", attachment_mode, &ATTACHMENT_MODES, &mut problems);
     }
     for constraint in &volume.constraints {
         if constraint.operand.starts_with("distinct_") {
@@ -104,33 +110,35 @@ pub(super) fn host(state: &State, mut volume: HostVolume) -> EndpointResult<Host
             problems.push(format!("invalid constraint: {error}"));
         }
     }
-    finish(&problems).map(|()| volume)
+    into_result(&problems).map(|()| volume)
 }
 
-fn or_default(namespace: String) -> String {
+fn namespace_or_default(namespace: String) -> String {
     if namespace.is_empty() { "default".to_owned() } else { namespace }
 }
 
 /// An oversized definition is rejected at once, so that no error message repeats it.
-fn size(definition: &impl serde::Serialize, problems: &mut Vec<String>) -> EndpointResult<()> {
+fn check_size(definition: &impl serde::Serialize, problems: &mut Vec<String>) -> EndpointResult<()> {
     let size = rmp_serde::to_vec(definition).map_or(usize::MAX, |bytes| bytes.len());
-    if size > MAX_DEFINITION {
-        problems.push(format!("the definition has {size} bytes, and at most {MAX_DEFINITION} are allowed"));
+    if size > MAX_DEFINITION_BYTES {
+        problems.push(format!("the definition has {size} bytes, and at most {MAX_DEFINITION_BYTES} are allowed"));
     }
-    finish(problems)
+    into_result(problems)
 }
 
 /// IDs and names become parts of paths on the nodes.
-fn name(what: &str, name: &str, problems: &mut Vec<String>) {
+fn check_name(field: &str, name: &str, problems: &mut Vec<String>) {
     if name.is_empty() {
-        problems.push(format!("missing {what}"));
-    } else if name.len() > MAX_NAME || matches!(name, "." | "..") || name.contains(|c: char| c == '/' || c.is_control())
+        problems.push(format!("missing {field}"));
+    } else if name.len() > MAX_NAME_BYTES
+        || matches!(name, "." | "..")
+        || name.contains(|c: char| c == '/' || c.is_control())
     {
-        problems.push(format!("invalid {what} {name:?}: it must be a file name of at most {MAX_NAME} bytes, without / and control characters"));
+        problems.push(format!("invalid {field} {name:?}: it must be a file name of at most {MAX_NAME_BYTES} bytes, without / and control characters"));
     }
 }
 
-fn common(state: &State, namespace: &str, min: i64, max: i64, problems: &mut Vec<String>) {
+fn check_namespace_and_capacity(state: &State, namespace: &str, min: i64, max: i64, problems: &mut Vec<String>) {
     if state.namespace(namespace).is_none() {
         problems.push(format!("namespace {namespace:?} does not exist"));
     }
@@ -141,13 +149,13 @@ fn common(state: &State, namespace: &str, min: i64, max: i64, problems: &mut Vec
     }
 }
 
-fn mode(what: &str, mode: &str, known: &[&str], problems: &mut Vec<String>) {
-    if !known.contains(&mode) {
-        problems.push(format!("invalid {what} {mode:?}: it must be one of {}", known.join(", ")));
+fn check_mode(field: &str, mode: &str, allowed: &[&str], problems: &mut Vec<String>) {
+    if !allowed.contains(&mode) {
+        problems.push(format!("invalid {field} {mode:?}: it must be one of {}", allowed.join(", ")));
     }
 }
 
-fn finish(problems: &[String]) -> EndpointResult<()> {
+fn into_result(problems: &[String]) -> EndpointResult<()> {
     if problems.is_empty() {
         return Ok(());
     }

@@ -37,7 +37,7 @@ impl WorkerConfig {
     }
 
     /// Applies Nomad's rules: the list has `_core` and only known names.
-    fn validated(count: i64, enabled: Vec<String>) -> Option<Self> {
+    fn try_new(count: i64, enabled: Vec<String>) -> Option<Self> {
         let count = usize::try_from(count).ok().filter(|count| *count <= MAX_WORKERS)?;
         let is_known = |name: &String| name == CORE_SCHEDULER || JOB_SCHEDULERS.contains(&name.as_str());
         let is_valid = enabled.iter().all(is_known) && enabled.iter().any(|name| name == CORE_SCHEDULER);
@@ -45,7 +45,7 @@ impl WorkerConfig {
     }
 
     /// The filter for the broker; empty if every type is enabled.
-    fn filter(&self) -> Vec<Text> {
+    fn scheduler_filter(&self) -> Vec<Text> {
         if JOB_SCHEDULERS.iter().all(|kind| self.enabled.iter().any(|name| name == kind)) {
             return Vec::new();
         }
@@ -63,7 +63,7 @@ impl Server {
     pub fn set_worker_config(&self, count: i64, enabled: Vec<String>) -> EndpointResult<WorkerConfig> {
         // Nomad's clients match this text exactly.
         let config =
-            WorkerConfig::validated(count, enabled).ok_or_else(|| EndpointError::bad_request("Invalid request"))?;
+            WorkerConfig::try_new(count, enabled).ok_or_else(|| EndpointError::bad_request("Invalid request"))?;
         tracing::info!(count = config.count, enabled = ?config.enabled, "scheduler workers reconfigured");
         self.workers().send_replace(config.clone());
         Ok(config)
@@ -71,31 +71,32 @@ impl Server {
 }
 
 /// Calls `spawn` once for each worker slot, as the configured count grows. Never returns.
-pub(crate) async fn grow(server: &Server, spawn: impl Fn(usize)) {
+pub(crate) async fn spawn_workers(server: &Server, spawn: impl Fn(usize)) {
     let mut config = server.workers().subscribe();
     let mut started = 0;
     loop {
         let count = config.borrow_and_update().count;
         (started..count).for_each(&spawn);
         started = started.max(count);
-        changed(&mut config).await;
+        wait_for_change(&mut config).await;
     }
 }
 
 /// Waits until `slot` is in use, and returns the broker filter for its worker.
 pub(super) async fn wait_until_active(config: &mut watch::Receiver<WorkerConfig>, slot: usize) -> Vec<Text> {
     loop {
-        let filter =
-            Some(config.borrow_and_update()).filter(|config| slot < config.count).map(|config| config.filter());
+        let filter = Some(config.borrow_and_update())
+            .filter(|config| slot < config.count)
+            .map(|config| config.scheduler_filter());
         match filter {
             Some(filter) => return filter,
-            None => changed(config).await,
+            None => wait_for_change(config).await,
         }
     }
 }
 
 /// Waits for the next change of the settings.
-pub(super) async fn changed(config: &mut watch::Receiver<WorkerConfig>) {
+pub(super) async fn wait_for_change(config: &mut watch::Receiver<WorkerConfig>) {
     if config.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -111,16 +112,16 @@ mod tests {
 
     #[test]
     fn a_negative_count_an_unknown_scheduler_and_a_list_without_core_are_invalid() {
-        assert!(WorkerConfig::validated(0, names(&["_core", "system"])).is_some());
-        assert_eq!(WorkerConfig::validated(-1, names(&["_core"])), None);
-        assert_eq!(WorkerConfig::validated(1, names(&["_core", "frogs"])), None);
-        assert_eq!(WorkerConfig::validated(1, names(&["service"])), None);
+        assert!(WorkerConfig::try_new(0, names(&["_core", "system"])).is_some());
+        assert_eq!(WorkerConfig::try_new(-1, names(&["_core"])), None);
+        assert_eq!(WorkerConfig::try_new(1, names(&["_core", "frogs"])), None);
+        assert_eq!(WorkerConfig::try_new(1, names(&["service"])), None);
     }
 
     #[test]
     fn the_default_enables_five_schedulers_and_needs_no_filter() {
         let config = WorkerConfig::new(&Config::new("unused".into()));
         assert_eq!(config.enabled, ["service", "batch", "system", "sysbatch", "_core"]);
-        assert!(config.filter().is_empty());
+        assert!(config.scheduler_filter().is_empty());
     }
 }

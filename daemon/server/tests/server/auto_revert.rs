@@ -4,10 +4,10 @@ use nomadd_model::{DeploymentId, DeploymentStatus, JobRegisterRequest, JobSubmis
 use nomadd_server::{Caller, deployments, jobs};
 use serde_json::json;
 
-use crate::harness::{Behaviour, FakeNode, Host, job};
+use crate::harness::{Behaviour, FakeNode, TestHost, job};
 
 /// Registers a version whose source is its name, and returns its deployment.
-async fn deploy(host: &Host, name: &str, version: u64) -> DeploymentId {
+async fn deploy(host: &TestHost, name: &str, version: u64) -> DeploymentId {
     let spec = job("web", |job| {
         job["TaskGroups"][0]["Update"] = json!({ "AutoRevert": true });
         job["TaskGroups"][0]["ReschedulePolicy"] = json!({ "Attempts": 0, "Unlimited": false });
@@ -16,7 +16,7 @@ async fn deploy(host: &Host, name: &str, version: u64) -> DeploymentId {
     let submission = Some(JobSubmission { source: name.into(), format: "hcl2".into(), ..JobSubmission::default() });
     let request = JobRegisterRequest { job: Some(spec), submission, ..JobRegisterRequest::default() };
     jobs::register(&host.server, &Caller::anonymous(), request).await.unwrap();
-    host.until("the deployment is created", |state| {
+    host.wait_until("the deployment is created", |state| {
         state.deployments().find(|found| found.job_version == version).map(|found| found.id)
     })
     .await
@@ -24,21 +24,23 @@ async fn deploy(host: &Host, name: &str, version: u64) -> DeploymentId {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     deploy(&host, "good", 0).await;
-    host.until("the version is stable", |state| state.job("default", "web")?.stable.then_some(())).await;
+    host.wait_until("the version is stable", |state| state.job("default", "web")?.stable.then_some(())).await;
     node.set_behaviour(Behaviour::Fail);
     deploy(&host, "bad", 1).await;
-    let failure = |version| {
-        host.until("the deployment fails", move |state| {
+    let wait_for_failure = |version| {
+        host.wait_until("the deployment fails", move |state| {
             let found = state.deployments().find(|found| found.job_version == version)?;
             (found.status == DeploymentStatus::Failed).then(|| found.status_description.clone())
         })
     };
-    assert_eq!(failure(1).await, "Failed due to unhealthy allocations - rolling back to job version 0");
+    assert_eq!(wait_for_failure(1).await, "Failed due to unhealthy allocations - rolling back to job version 0");
     assert!(
-        failure(2).await.ends_with("not rolling back to stable job version 0 as current job has same specification")
+        wait_for_failure(2)
+            .await
+            .ends_with("not rolling back to stable job version 0 as current job has same specification")
     );
     let state = host.server.state();
     assert_eq!(state.job("default", "web").unwrap().version, 2);
@@ -46,8 +48,8 @@ async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failing_a_deployment_by_hand_reverts_to_a_stable_version_if_there_is_one() {
-    let (host, caller) = (Host::start(|_| ()).await, Caller::anonymous());
+async fn failing_a_deployment_manually_reverts_to_a_stable_version_if_any() {
+    let (host, caller) = (TestHost::start(|_| ()).await, Caller::anonymous());
     let first = deploy(&host, "first", 0).await;
     assert_eq!(deployments::fail(&host.server, &caller, first).await.unwrap().1.reverted_job_version, None);
     assert!(

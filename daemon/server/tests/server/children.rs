@@ -8,57 +8,57 @@ use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, system};
 use serde_json::{Value, json};
 
-use crate::harness::{Behaviour, FakeNode, Host, job};
+use crate::harness::{Behaviour, FakeNode, TestHost, job};
 
-fn parent(id: &str, kind: &str, block: &str, config: Value) -> spec::Job {
+fn parent_job(id: &str, kind: &str, block: &str, config: Value) -> spec::Job {
     job(id, |job| (job["Type"], job[block]) = (json!(kind), config))
 }
 
-fn launches(host: &Host, parent: &str) -> Vec<i64> {
+fn launch_times(host: &TestHost, parent: &str) -> Vec<i64> {
     let state = host.server.state();
     state.children("default", parent).map(|child| child.id.rsplit('-').next().unwrap().parse().unwrap()).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_planned_second_launches_once_unless_it_overlaps_or_the_parent_is_stopped() {
-    let host = Host::simulated().await;
+async fn each_scheduled_time_launches_once_unless_it_overlaps_or_the_parent_is_stopped() {
+    let host = TestHost::simulated().await;
     let caller = &Caller::anonymous();
-    for (id, is_single) in [("every", false), ("single", true)] {
-        let config = json!({"Specs": ["*/2 * * * * * *"], "ProhibitOverlap": is_single});
-        assert!(host.register(parent(id, "batch", "Periodic", config)).await.eval_id.is_none());
+    for (id, prohibit_overlap) in [("every", false), ("single", true)] {
+        let config = json!({"Specs": ["*/2 * * * * * *"], "ProhibitOverlap": prohibit_overlap});
+        assert!(host.register_job(parent_job(id, "batch", "Periodic", config)).await.eval_id.is_none());
     }
-    host.until("four launches", |state| state.children("default", "every").nth(3).map(drop)).await;
-    let times = launches(&host, "every");
+    host.wait_until("four launches", |state| state.children("default", "every").nth(3).map(drop)).await;
+    let times = launch_times(&host, "every");
     assert!(times[0] % 2 == 0 && times.windows(2).all(|pair| pair[1] == pair[0] + 2), "{times:?}");
-    assert_eq!(launches(&host, "single").len(), 1, "without a node the first child never ends");
+    assert_eq!(launch_times(&host, "single").len(), 1, "without a node the first child never ends");
     assert!(jobs::force_periodic(&host.server, caller, "default", "single").await.unwrap().1.is_some());
-    assert_eq!(launches(&host, "single").len(), 2, "a forced launch may overlap");
+    assert_eq!(launch_times(&host, "single").len(), 2, "a forced launch may overlap");
 
     let (_, stopped) =
         jobs::deregister(&host.server, caller, "default", "every", StopOptions::default()).await.unwrap();
     assert!(stopped.eval_id.is_none());
-    let times = launches(&host, "every");
+    let times = launch_times(&host, "every");
     tokio::time::sleep(Duration::from_secs(6)).await;
-    assert_eq!(launches(&host, "every"), times);
-    let refused = jobs::force_periodic(&host.server, caller, "default", "every").await.unwrap_err();
-    assert!(refused.message.starts_with("can't force run non-tracked job"), "{refused}");
+    assert_eq!(launch_times(&host, "every"), times);
+    let rejection = jobs::force_periodic(&host.server, caller, "default", "every").await.unwrap_err();
+    assert!(rejection.message.starts_with("can't force run non-tracked job"), "{rejection}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cron_whose_times_are_all_in_the_past_is_refused() {
-    let host = Host::start(|_| ()).await;
-    let job = Some(parent("late", "batch", "Periodic", json!({"Specs": ["0 0 1 1 * 2020"]})));
+async fn a_cron_whose_times_are_all_in_the_past_is_rejected() {
+    let host = TestHost::start(|_| ()).await;
+    let job = Some(parent_job("late", "batch", "Periodic", json!({"Specs": ["0 0 1 1 * 2020"]})));
     let request = JobRegisterRequest { job, ..JobRegisterRequest::default() };
-    let refused = jobs::register(&host.server, &Caller::anonymous(), request).await.unwrap_err();
-    assert!(refused.message.contains("never fires again"), "{refused}");
+    let rejection = jobs::register(&host.server, &Caller::anonymous(), request).await.unwrap_err();
+    assert!(rejection.message.contains("never fires again"), "{rejection}");
     assert_eq!(host.server.state().job_count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn simultaneous_dispatches_with_one_token_make_one_child_until_it_is_collected() {
-    let host = Host::start(|_| ()).await;
+async fn concurrent_dispatches_with_one_token_create_one_child_until_it_is_collected() {
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Complete).await;
-    host.register(parent("work", "batch", "ParameterizedJob", json!({}))).await;
+    host.register_job(parent_job("work", "batch", "ParameterizedJob", json!({}))).await;
     let dispatch = |token: &'static str| {
         let (server, request) =
             (host.server.clone(), JobDispatchRequest { job_id: "work".into(), ..Default::default() });
@@ -73,8 +73,10 @@ async fn simultaneous_dispatches_with_one_token_make_one_child_until_it_is_colle
     assert_eq!((ids.len(), evaluations), (1, 1));
 
     let first = ids.pop_first().unwrap();
-    host.until("the child job is dead", |state| (state.job("default", &first)?.status == JobStatus::Dead).then_some(()))
-        .await;
+    host.wait_until("the child job is dead", |state| {
+        (state.job("default", &first)?.status == JobStatus::Dead).then_some(())
+    })
+    .await;
     system::collect_garbage(&host.server, &Caller::anonymous()).await.unwrap();
     let state = host.server.state();
     assert_eq!(state.jobs().map(|job| &*job.id).collect::<Vec<_>>(), ["work"]);
@@ -84,8 +86,8 @@ async fn simultaneous_dispatches_with_one_token_make_one_child_until_it_is_colle
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_node_evaluates_no_sysbatch_parent() {
-    let host = Host::start(|_| ()).await;
-    host.register(parent("everywhere", "sysbatch", "ParameterizedJob", json!({}))).await;
+    let host = TestHost::start(|_| ()).await;
+    host.register_job(parent_job("everywhere", "sysbatch", "ParameterizedJob", json!({}))).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Complete).await;
     assert_eq!(host.server.state().evaluations().count(), 0);
 }

@@ -11,89 +11,97 @@ use nomadd_runtime::Runtime;
 use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::{Caller, operator};
 
-use crate::harness::Host;
+use crate::harness::TestHost;
 use crate::root_keys::{SECRET, host_with_snapshot};
-use crate::storage::{Attach, StorageNode};
-use crate::variables::{put, value};
+use crate::storage::{ControllerAttach, FakeStorageNode};
+use crate::variables::{put, read_value};
 use crate::volumes::{register_and_claim, wait_for_no_claims};
 
 #[derive(Debug, Default)]
-struct Mesh(Mutex<BTreeMap<String, Arc<dyn Connection>>>);
+struct InProcessNetwork(Mutex<BTreeMap<String, Arc<dyn Connection>>>);
 
-impl Dial for Mesh {
+impl Dial for InProcessNetwork {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
         Arc::clone(&self.0.lock().unwrap()[address])
     }
 }
 
-impl Peers for Mesh {
-    fn to(&self, server: &nomadd_raft::Server, _: bool) -> Arc<dyn Connection> {
+impl Peers for InProcessNetwork {
+    fn connection(&self, server: &nomadd_raft::Server, _: bool) -> Arc<dyn Connection> {
         self.dial(&server.address)
     }
 }
 
 /// Starts the servers; the leader comes first.
-async fn start() -> Vec<Host> {
-    let (mesh, mut hosts, mut members) = (Arc::new(Mesh::default()), Vec::new(), Vec::new());
+async fn start_cluster() -> Vec<TestHost> {
+    let (network, mut hosts, mut members) = (Arc::new(InProcessNetwork::default()), Vec::new(), Vec::new());
     for number in 1..=3 {
         let name = nomadd_raft::Server { name: format!("s{number}.global"), address: format!("s{number}") };
-        let raft = |raft: &mut nomadd_raft::Config| {
-            (raft.server, raft.bootstrap, raft.peers) = (name.clone(), Bootstrap::Wait, Some(Arc::clone(&mesh) as _));
+        let raft_config = |raft_config: &mut nomadd_raft::Config| {
+            (raft_config.server, raft_config.bootstrap, raft_config.peers) =
+                (name.clone(), Bootstrap::Wait, Some(Arc::clone(&network) as _));
             // A busy machine must not change the leader in the middle of a test.
-            raft.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
+            raft_config.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
         };
-        let server =
-            |config: &mut nomadd_server::Config| (config.dial, config.schedulers) = (Some(Arc::clone(&mesh) as _), 0);
-        let host = Host::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), raft, server).await;
-        mesh.0.lock().unwrap().insert(name.address.clone(), Arc::clone(&host.connection));
+        let server_config = |config: &mut nomadd_server::Config| {
+            (config.dialer, config.schedulers) = (Some(Arc::clone(&network) as _), 0)
+        };
+        let host =
+            TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), raft_config, server_config).await;
+        network.0.lock().unwrap().insert(name.address.clone(), Arc::clone(&host.connection));
         members.push((host.server.raft().id(), name));
         hosts.push(host);
     }
     hosts[0].server.raft().bootstrap(members).await.unwrap();
     for host in &hosts {
-        host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
+        host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     }
-    hosts.sort_by_key(|host| !host.server.leads());
+    hosts.sort_by_key(|host| !host.server.is_leader());
     hosts
 }
 
-async fn readable_everywhere(hosts: &[Host], path: &str, expected: &str) {
+async fn assert_readable_on_all(hosts: &[TestHost], path: &str, expected: &str) {
     for host in hosts {
-        assert_eq!(host.until("the variable is readable", |_| value(host, path).ok().flatten()).await, expected);
+        assert_eq!(
+            host.wait_until("the variable is readable", |_| read_value(host, path).ok().flatten()).await,
+            expected
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_and_its_keys_bring_a_variable_to_new_servers() {
+async fn a_snapshot_and_its_keys_restore_a_variable_on_new_servers() {
     let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
-    let hosts = start().await;
+    let hosts = start_cluster().await;
     let leader = &hosts[0].server;
     keyring::import(leader, caller, keyring::export(&old.server, caller).unwrap()).await.unwrap();
     operator::restore_snapshot(leader, caller, File::open(&snapshot).unwrap()).await.unwrap();
-    readable_everywhere(&hosts, "db", SECRET).await;
-    assert!(keyring::list(leader).iter().all(|report| report.lost.is_none()));
+    assert_readable_on_all(&hosts, "db", SECRET).await;
+    assert!(keyring::list(leader).iter().all(|report| report.decrypt_error.is_none()));
 
     let (_, rotated) = keyring::rotate(leader, caller, Rotation::NewKey).await.unwrap();
     put(&hosts[0], "new", "value").await;
     assert!(
-        leader.state().root_key(rotated.key_id).unwrap().wrappings.len() >= 2,
+        leader.state().root_key(rotated.key_id).unwrap().wrapped_keys.len() >= 2,
         "a quorum has the key before it is used"
     );
-    readable_everywhere(&hosts, "new", "value").await;
+    assert_readable_on_all(&hosts, "new", "value").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_a_follower_is_reached_and_the_next_leader_finishes_its_release() {
-    let hosts = start().await;
-    let node = StorageNode::start(&hosts[1], 1, Attach::Yes).await;
+    let hosts = start_cluster().await;
+    let node = FakeStorageNode::start(&hosts[1], 1, ControllerAttach::Supported).await;
     let id = register_and_claim(&hosts[0], &node).await;
-    node.fail(Some(("detach", true)));
-    node.end(id, ClientStatus::Complete).await;
+    node.set_failure(Some(("detach", true)));
+    node.report_status(id, ClientStatus::Complete).await;
     hosts[0]
-        .until("the claim records the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(()))
+        .wait_until("the claim records the error", |state| {
+            state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(())
+        })
         .await;
-    hosts[0].server.raft().transfer(Some(hosts[2].server.raft().id())).await.unwrap();
-    node.fail(None);
+    hosts[0].server.raft().transfer_leadership(Some(hosts[2].server.raft().id())).await.unwrap();
+    node.set_failure(None);
     wait_for_no_claims(&hosts[2]).await;
     assert_eq!(node.take_operations()[1..4], ["attach host1", "unpublish", "detach host1"]);
 }

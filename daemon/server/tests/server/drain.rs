@@ -8,11 +8,11 @@ use nomadd_server::{Caller, nodes};
 use nomadd_state::State;
 use serde_json::json;
 
-use crate::harness::{Behaviour, FakeNode, Host, job, live, running};
+use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations, running_count};
 
 const HOUR: i64 = 3600;
 
-async fn drain(host: &Host, id: NodeId, seconds: i64) {
+async fn drain(host: &TestHost, id: NodeId, seconds: i64) {
     let spec = DrainSpec { deadline: Duration::from_secs(seconds), ..DrainSpec::default() };
     let meta = [("message".to_owned(), "new kernel".to_owned())].into();
     let request = NodeUpdateDrainRequest { drain_spec: Some(spec), meta, ..NodeUpdateDrainRequest::default() };
@@ -20,18 +20,18 @@ async fn drain(host: &Host, id: NodeId, seconds: i64) {
     assert_eq!(response.node_modify_index, index);
 }
 
-async fn cancel(host: &Host, id: NodeId, mark_eligible: bool) {
+async fn cancel(host: &TestHost, id: NodeId, mark_eligible: bool) {
     let request = NodeUpdateDrainRequest { mark_eligible, ..NodeUpdateDrainRequest::default() };
     nodes::drain(&host.server, &Caller::anonymous(), id, request).await.unwrap();
 }
 
 /// Waits for a node's drain to complete, and returns the node.
-async fn drained(host: &Host, id: NodeId) -> Node {
-    let over = |state: &State| {
+async fn wait_until_drained(host: &TestHost, id: NodeId) -> Node {
+    let drained_node = |state: &State| {
         let node = state.node(id)?;
         (node.drain_strategy.is_none() && node.last_drain.is_some()).then(|| Node::clone(node))
     };
-    host.until("the node is drained", over).await
+    host.wait_until("the node is drained", drained_node).await
 }
 
 fn drain_events(node: &Node) -> Vec<&str> {
@@ -40,30 +40,33 @@ fn drain_events(node: &Node) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allocations_of_a_drained_node_migrate_to_another_node() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
-    let move_two = json!({ "MaxParallel": 2, "HealthCheck": "task_states",
+    let migrate = json!({ "MaxParallel": 2, "HealthCheck": "task_states",
         "MinHealthyTime": 1_000_000_000_i64, "HealthyDeadline": 10_000_000_000_i64 });
-    host.register(job("web", |job| {
+    host.register_job(job("web", |job| {
         job["TaskGroups"][0]["Count"] = 5.into();
-        job["TaskGroups"][0]["Migrate"] = move_two;
+        job["TaskGroups"][0]["Migrate"] = migrate;
         job["TaskGroups"][0]["Update"] = json!({ "MaxParallel": 5 });
     }))
     .await;
-    host.register(job("agent", |job| job["Type"] = "system".into())).await;
-    host.until("all allocations run", |state| (running(state, "web") == 5 && running(state, "agent") == 1).then_some(())).await;
-    let old: Vec<AllocationId> = live(&host.server.state(), "web").iter().map(|found| found.id).collect();
+    host.register_job(job("agent", |job| job["Type"] = "system".into())).await;
+    host.wait_until("all allocations run", |state| {
+        (running_count(state, "web") == 5 && running_count(state, "agent") == 1).then_some(())
+    })
+    .await;
+    let old: Vec<AllocationId> = live_allocations(&host.server.state(), "web").iter().map(|found| found.id).collect();
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     drain(&host, first.id, HOUR).await;
-    let node = drained(&host, first.id).await;
+    let node = wait_until_drained(&host, first.id).await;
     assert_eq!((node.drain, node.scheduling_eligibility), (false, Eligibility::Ineligible));
     assert_eq!(drain_events(&node), ["Node drain strategy set", "Node drain complete"]);
-    let last = node.last_drain.unwrap();
-    assert_eq!((last.status.as_str(), last.meta["message"].as_str()), ("complete", "new kernel"));
-    host.until("all allocations run on the other node", |state| {
-        let live = live(state, "web");
+    let last_drain = node.last_drain.unwrap();
+    assert_eq!((last_drain.status.as_str(), last_drain.meta["message"].as_str()), ("complete", "new kernel"));
+    host.wait_until("all allocations run on the other node", |state| {
+        let live = live_allocations(state, "web");
         let all_moved = live.len() == 5 && live.iter().all(|found| found.node_id == second.id);
-        (all_moved && running(state, "web") == 5).then_some(())
+        (all_moved && running_count(state, "web") == 5).then_some(())
     })
     .await;
     let state = host.server.state();
@@ -76,92 +79,100 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     assert_eq!(replaced.count(), 5, "each new allocation replaces an old one");
     assert!(state.evaluations().any(|found| found.triggered_by == Trigger::NodeDrain));
     // The system job stops last, and returns when the node is eligible again.
-    host.until("the system job has stopped on the drained node", |state| {
-        let mut all = state.allocations_by_node(first.id);
-        all.all(|found| found.client_status.is_terminal()).then_some(())
+    host.wait_until("the system job has stopped on the drained node", |state| {
+        let mut allocations = state.allocations_by_node(first.id);
+        allocations.all(|found| found.client_status.is_terminal()).then_some(())
     })
     .await;
     nodes::set_eligibility(&host.server, &Caller::anonymous(), first.id, "eligible").await.unwrap();
-    host.until("the system job runs on both nodes", |state| (running(state, "agent") == 2).then_some(())).await;
+    host.wait_until("the system job runs on both nodes", |state| (running_count(state, "agent") == 2).then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_another_node_the_rest_goes_at_the_deadline_and_the_job_says_why_it_waits() {
-    let host = Host::start(|_| ()).await;
-    let only = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
-    host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("all allocations run", |state| (running(state, "web") == 2 && running(state, "sums") == 1).then_some(())).await;
-    drain(&host, only.id, HOUR).await;
-    host.until("one allocation has stopped", |state| (live(state, "web").len() == 1).then_some(())).await;
-    assert_eq!(running(&host.server.state(), "sums"), 1, "a batch job may run until the deadline");
-    drain(&host, only.id, 1).await;
-    let node = drained(&host, only.id).await;
+async fn without_another_node_allocations_stop_at_the_deadline_and_the_job_is_blocked() {
+    let host = TestHost::start(|_| ()).await;
+    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
+    host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
+    host.wait_until("all allocations run", |state| {
+        (running_count(state, "web") == 2 && running_count(state, "sums") == 1).then_some(())
+    })
+    .await;
+    drain(&host, only_node.id, HOUR).await;
+    host.wait_until("one allocation has stopped", |state| (live_allocations(state, "web").len() == 1).then_some(()))
+        .await;
+    assert_eq!(running_count(&host.server.state(), "sums"), 1, "a batch job may run until the deadline");
+    drain(&host, only_node.id, 1).await;
+    let node = wait_until_drained(&host, only_node.id).await;
     let event = node.events.last().unwrap();
     assert_eq!(event.message, "Node drain complete");
     assert_eq!(event.details.get("deadline_reached").map(String::as_str), Some("true"));
     for id in ["web", "sums"] {
-        host.until("the job has no live allocations and is blocked", |state| {
+        host.wait_until("the job has no live allocations and is blocked", |state| {
             let blocked =
                 state.evaluations().find(|found| found.job_id == id && found.status == EvaluationStatus::Blocked)?;
-            let why = blocked.failed_tg_allocs.get("g")?;
-            (live(state, id).is_empty() && why.nodes_evaluated == 0).then_some(())
+            let metric = blocked.failed_tg_allocs.get("g")?;
+            (live_allocations(state, id).is_empty() && metric.nodes_evaluated == 0).then_some(())
         })
         .await;
     }
-    cancel(&host, only.id, true).await;
-    host.until("all allocations run again", |state| (running(state, "web") == 2 && running(state, "sums") == 1).then_some(())).await;
+    cancel(&host, only_node.id, true).await;
+    host.wait_until("all allocations run again", |state| {
+        (running_count(state, "web") == 2 && running_count(state, "sums") == 1).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_is_noticed_soon_after_the_clock_is_corrected() {
-    let host = Host::simulated().await;
-    let only = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("the allocation runs", |state| (running(state, "sums") == 1).then_some(())).await;
-    drain(&host, only.id, 30).await;
+    let host = TestHost::simulated().await;
+    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
+    host.wait_until("the allocation runs", |state| (running_count(state, "sums") == 1).then_some(())).await;
+    drain(&host, only_node.id, 30).await;
     host.set_clock_back_for(std::time::Duration::from_secs(40)).await;
-    drained(&host, only.id).await;
+    wait_until_drained(&host, only_node.id).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_can_be_changed_and_cancelled() {
-    let host = Host::start(|_| ()).await;
-    let only = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("the allocation runs", |state| (running(state, "sums") == 1).then_some(())).await;
-    drain(&host, only.id, HOUR).await;
-    let original = host.server.state().node(only.id).unwrap().drain_strategy.clone().unwrap();
-    drain(&host, only.id, 2 * HOUR).await;
+    let host = TestHost::start(|_| ()).await;
+    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
+    host.wait_until("the allocation runs", |state| (running_count(state, "sums") == 1).then_some(())).await;
+    drain(&host, only_node.id, HOUR).await;
+    let original = host.server.state().node(only_node.id).unwrap().drain_strategy.clone().unwrap();
+    drain(&host, only_node.id, 2 * HOUR).await;
     let state = host.server.state();
-    let changed = state.node(only.id).unwrap().drain_strategy.clone().unwrap();
+    let changed = state.node(only_node.id).unwrap().drain_strategy.clone().unwrap();
     assert_eq!((changed.started_at, changed.deadline), (original.started_at, Duration::from_secs(2 * HOUR)));
     assert!(changed.force_deadline > original.force_deadline);
-    let refused = nodes::set_eligibility(&host.server, &Caller::anonymous(), only.id, "eligible").await;
-    assert!(refused.is_err(), "a draining node cannot be made eligible");
-    cancel(&host, only.id, false).await;
+    let rejection = nodes::set_eligibility(&host.server, &Caller::anonymous(), only_node.id, "eligible").await;
+    assert!(rejection.is_err(), "a draining node cannot be made eligible");
+    cancel(&host, only_node.id, false).await;
     let state = host.server.state();
-    let node = state.node(only.id).unwrap();
+    let node = state.node(only_node.id).unwrap();
     assert_eq!((node.drain, node.scheduling_eligibility), (false, Eligibility::Ineligible));
-    let last = node.last_drain.as_ref().unwrap();
-    assert_eq!((last.status.as_str(), last.meta.len()), ("canceled", 1));
+    let last_drain = node.last_drain.as_ref().unwrap();
+    assert_eq!((last_drain.status.as_str(), last_drain.meta.len()), ("canceled", 1));
     assert_eq!(drain_events(node), ["Node drain strategy set", "Node drain strategy updated", "Node drain disabled"]);
-    cancel(&host, only.id, true).await;
+    cancel(&host, only_node.id, true).await;
     let state = host.server.state();
-    let node = state.node(only.id).unwrap();
+    let node = state.node(only_node.id).unwrap();
     assert_eq!((node.scheduling_eligibility, drain_events(node).len()), (Eligibility::Eligible, 3));
-    assert_eq!(running(&state, "sums"), 1);
+    assert_eq!(running_count(&state, "sums"), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_drain_of_a_node_that_goes_down_completes() {
-    let host = Host::simulated().await;
-    let only = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("sums", |job| job["Type"] = "batch".into())).await;
-    host.until("the allocation runs", |state| (running(state, "sums") == 1).then_some(())).await;
-    drain(&host, only.id, 0).await;
-    only.stop();
-    let node = drained(&host, only.id).await;
+    let host = TestHost::simulated().await;
+    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
+    host.wait_until("the allocation runs", |state| (running_count(state, "sums") == 1).then_some(())).await;
+    drain(&host, only_node.id, 0).await;
+    only_node.stop();
+    let node = wait_until_drained(&host, only_node.id).await;
     assert_eq!(node.status, NodeStatus::Down);
     assert_eq!(node.last_drain.unwrap().status, "complete");
 }

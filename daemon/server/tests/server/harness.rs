@@ -26,7 +26,7 @@ use tempfile::TempDir;
 /// The timeout for a condition to become true.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Host {
+pub struct TestHost {
     pub server: Server,
     pub connection: Arc<dyn Connection>,
     /// The faults injected into the Raft log's disk.
@@ -36,13 +36,13 @@ pub struct Host {
     directory: TempDir,
 }
 
-impl Host {
-    pub async fn start(change: impl FnOnce(&mut Config)) -> Self {
-        Self::open(tempfile::tempdir().unwrap(), change).await
+impl TestHost {
+    pub async fn start(configure: impl FnOnce(&mut Config)) -> Self {
+        Self::open(tempfile::tempdir().unwrap(), configure).await
     }
 
-    pub async fn open(directory: TempDir, change: impl FnOnce(&mut Config)) -> Self {
-        Self::open_in(Runtime::real(2), directory, change).await
+    pub async fn open(directory: TempDir, configure: impl FnOnce(&mut Config)) -> Self {
+        Self::open_on_runtime(Runtime::real(2), directory, configure).await
     }
 
     /// A host in virtual time, for tests that start with time paused.
@@ -50,30 +50,30 @@ impl Host {
         let runtime = Runtime::simulated(1);
         runtime.clock.set(nomadd_runtime::Clock::system().now());
         runtime.tasks.spawn(TaskKind::Background, advance_clock(runtime.clock.clone()));
-        Self::open_in(runtime, tempfile::tempdir().unwrap(), |_| ()).await
+        Self::open_on_runtime(runtime, tempfile::tempdir().unwrap(), |_| ()).await
     }
 
-    async fn open_in(runtime: Runtime, directory: TempDir, change: impl FnOnce(&mut Config)) -> Self {
-        Self::open_with(runtime, directory, |_| (), change).await
+    async fn open_on_runtime(runtime: Runtime, directory: TempDir, configure: impl FnOnce(&mut Config)) -> Self {
+        Self::open_with(runtime, directory, |_| (), configure).await
     }
 
     /// Opens a host, and adjusts its Raft configuration as well.
     pub async fn open_with(
         runtime: Runtime,
         directory: TempDir,
-        change_raft: impl FnOnce(&mut nomadd_raft::Config),
-        change: impl FnOnce(&mut Config),
+        configure_raft: impl FnOnce(&mut nomadd_raft::Config),
+        configure: impl FnOnce(&mut Config),
     ) -> Self {
         let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
         let mut config =
             nomadd_raft::Config::new(directory.path().join("raft"), name, Durability::NoSync, runtime.clone());
         let faults = Arc::new(Faults::default());
         config.disk = Arc::new(FaultyDisk::new(Arc::clone(&config.disk), Arc::clone(&faults)));
-        change_raft(&mut config);
+        configure_raft(&mut config);
         let (raft, _) = Raft::open(config).await.unwrap();
         let mut config = Config::new(directory.path().join("server"));
         config.id = raft.id().to_string().into();
-        change(&mut config);
+        configure(&mut config);
         let server = Server::start(config, raft.clone(), runtime.clone()).unwrap();
         let connection = Arc::new(InProcess::new(Arc::new(RpcService::new(server.clone()))));
         Self { server, connection, faults, raft, runtime, directory }
@@ -91,17 +91,17 @@ impl Host {
     }
 
     /// Steps a simulated host's clock back by an hour, and corrects it after `duration`.
-    pub async fn set_clock_back_for(&self, wrong_for: Duration) {
+    pub async fn set_clock_back_for(&self, duration: Duration) {
         let (clock, hour) = (&self.runtime.clock, 3600);
         // By then every loop has read the clock.
         tokio::time::sleep(Duration::from_secs(1)).await;
         clock.set(clock.now().plus(nomadd_model::Duration::from_secs(-hour)));
-        tokio::time::sleep(wrong_for).await;
+        tokio::time::sleep(duration).await;
         clock.set(clock.now().plus(nomadd_model::Duration::from_secs(hour)));
     }
 
     /// Waits for a condition on the state.
-    pub async fn until<T>(&self, what: &str, condition: impl Fn(&State) -> Option<T>) -> T {
+    pub async fn wait_until<T>(&self, description: &str, condition: impl Fn(&State) -> Option<T>) -> T {
         let watcher = self.server.watch(Table::ALL.map(WatchKey::Table));
         let waiting = async {
             loop {
@@ -139,12 +139,12 @@ impl Host {
                 for found in state.deployments() {
                     eprintln!("deployment {found:?}");
                 }
-                panic!("timed out waiting for: {what}; {:?}", self.server.queue_stats());
+                panic!("timed out waiting for: {description}; {:?}", self.server.queue_stats());
             }
         }
     }
 
-    pub async fn register(&self, job: spec::Job) -> JobRegisterResponse {
+    pub async fn register_job(&self, job: spec::Job) -> JobRegisterResponse {
         let request = JobRegisterRequest { job: Some(job), ..JobRegisterRequest::default() };
         nomadd_server::jobs::register(&self.server, &Caller::anonymous(), request).await.unwrap().1
     }
@@ -180,7 +180,7 @@ async fn advance_clock(clock: nomadd_runtime::Clock) {
 }
 
 /// A job of one group with one task.
-pub fn job(id: &str, change: impl FnOnce(&mut serde_json::Value)) -> spec::Job {
+pub fn job(id: &str, configure: impl FnOnce(&mut serde_json::Value)) -> spec::Job {
     let mut job = serde_json::json!({
         "ID": id, "Name": id, "Type": "service", "Datacenters": ["dc1"],
         "TaskGroups": [{
@@ -188,7 +188,7 @@ pub fn job(id: &str, change: impl FnOnce(&mut serde_json::Value)) -> spec::Job {
             "Tasks": [{ "Name": "t", "Driver": "mock_driver", "Resources": { "CPU": 100, "MemoryMB": 100 } }],
         }],
     });
-    change(&mut job);
+    configure(&mut job);
     serde_json::from_value(job).unwrap()
 }
 
@@ -235,7 +235,7 @@ pub fn node(number: u8) -> Node {
 }
 
 impl FakeNode {
-    pub async fn start(host: &Host, number: u8, behaviour: Behaviour) -> Self {
+    pub async fn start(host: &TestHost, number: u8, behaviour: Behaviour) -> Self {
         let node = node(number);
         let fake = Self {
             id: node.id,
@@ -313,7 +313,7 @@ impl NodeHandle {
     }
 
     async fn report(&self, updates: Vec<AllocationUpdate>) {
-        let request = NodeAllocationUpdateRequest { node_id: self.id, secret: self.secret, updates, number: 0 };
+        let request = NodeAllocationUpdateRequest { node_id: self.id, secret: self.secret, updates, sequence: 0 };
         let _: NodeAllocationUpdateResponse =
             call(&*self.connection, Method::NodeUpdateAllocations, &request).await.unwrap();
     }
@@ -322,7 +322,7 @@ impl NodeHandle {
         let request =
             NodeAllocationsRequest { node_id: self.id, secret: self.secret, ..NodeAllocationsRequest::default() };
         let mut stream = self.connection.subscribe(Method::NodeAllocations, encode(&request).unwrap()).await.unwrap();
-        let mut done = BTreeSet::new();
+        let mut stopped = BTreeSet::new();
         while let Some(message) = stream.next::<NodeAllocations>().await {
             let message = message.unwrap();
             let behaviour = *self.behaviour.lock().unwrap();
@@ -332,19 +332,19 @@ impl NodeHandle {
                 .filter(|assigned| !assigned.allocation.client_status.is_terminal())
                 .filter_map(|assigned| {
                     let job = assigned.job.unwrap();
-                    let found = assigned.allocation;
-                    if found.desired_status != DesiredStatus::Run {
-                        return done.insert(found.id).then(|| killed(found.id));
+                    let allocation = assigned.allocation;
+                    if allocation.desired_status != DesiredStatus::Run {
+                        return stopped.insert(allocation.id).then(|| killed_update(allocation.id));
                     }
                     // Clients report health for any allocation that may migrate, even without a deployment.
-                    let reports_health = found.deployment_id.is_some() || job.kind == JobType::Service;
+                    let reports_health = allocation.deployment_id.is_some() || job.kind == JobType::Service;
                     let healthy = reports_health.then_some(behaviour == Behaviour::Run);
                     let status = match behaviour {
                         Behaviour::Run => ClientStatus::Running,
                         Behaviour::Fail => ClientStatus::Failed,
                         Behaviour::Complete => ClientStatus::Complete,
                     };
-                    Some(update(found.id, status, healthy))
+                    Some(allocation_update(allocation.id, status, healthy))
                 })
                 .collect();
             if !updates.is_empty() {
@@ -355,7 +355,7 @@ impl NodeHandle {
 }
 
 /// The client's update for an allocation whose task has just started or exited.
-pub fn update(id: AllocationId, client_status: ClientStatus, healthy: Option<bool>) -> AllocationUpdate {
+pub fn allocation_update(id: AllocationId, client_status: ClientStatus, healthy: Option<bool>) -> AllocationUpdate {
     let clock = nomadd_runtime::Clock::system();
     let mut state = TaskState { state: TaskStatus::Running, started_at: clock.now(), ..TaskState::default() };
     if client_status.is_terminal() {
@@ -378,8 +378,8 @@ pub fn update(id: AllocationId, client_status: ClientStatus, healthy: Option<boo
 }
 
 /// The update for an allocation whose task was killed at the servers' request.
-fn killed(id: AllocationId) -> AllocationUpdate {
-    let mut update = update(id, ClientStatus::Complete, None);
+fn killed_update(id: AllocationId) -> AllocationUpdate {
+    let mut update = allocation_update(id, ClientStatus::Complete, None);
     for task in update.task_states.values_mut() {
         task.events.push(TaskEvent::new(TaskEventKind::Killed, update.time));
     }
@@ -387,7 +387,7 @@ fn killed(id: AllocationId) -> AllocationUpdate {
 }
 
 /// The non-terminal allocations of a job whose desired status is `run`.
-pub fn live(state: &State, id: &str) -> Vec<Arc<nomadd_model::Allocation>> {
+pub fn live_allocations(state: &State, id: &str) -> Vec<Arc<nomadd_model::Allocation>> {
     state
         .allocations_by_job("default", id)
         .filter(|found| found.desired_status == DesiredStatus::Run && !found.client_status.is_terminal())
@@ -396,6 +396,6 @@ pub fn live(state: &State, id: &str) -> Vec<Arc<nomadd_model::Allocation>> {
 }
 
 /// The number of a job's running allocations.
-pub fn running(state: &State, id: &str) -> usize {
-    live(state, id).iter().filter(|found| found.client_status == ClientStatus::Running).count()
+pub fn running_count(state: &State, id: &str) -> usize {
+    live_allocations(state, id).iter().filter(|found| found.client_status == ClientStatus::Running).count()
 }

@@ -11,13 +11,14 @@ use nomadd_server::watch::Subscription;
 use nomadd_server::{Caller, acl, identity, kv};
 use serde_json::{Value, json};
 
-use crate::acl::{object, start_with_acls};
-use crate::harness::{Behaviour, FakeNode, Host, job, live};
-use crate::kv::set;
+use crate::acl::{from_json, start_with_acls};
+use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations};
+use crate::kv::set_request;
 use crate::variables::put;
 
-async fn placed(host: &Host, job: &str) -> AllocationId {
-    host.until("the allocation is placed", |state| live(state, job).first().map(|found| found.id)).await
+async fn wait_for_allocation(host: &TestHost, job: &str) -> AllocationId {
+    host.wait_until("the allocation is placed", |state| live_allocations(state, job).first().map(|found| found.id))
+        .await
 }
 
 async fn sign(node: &FakeNode, allocation: AllocationId, name: &str) -> Result<String, RpcError> {
@@ -37,7 +38,7 @@ async fn watch(node: &FakeNode, key: DataKey) -> Result<Updates, RpcError> {
     node.connection.subscribe(Method::NodeWatch, encode(&request).unwrap()).await
 }
 
-async fn next(updates: &mut Updates) -> DataValue {
+async fn next_value(updates: &mut Updates) -> DataValue {
     updates.next().await.unwrap().unwrap()
 }
 
@@ -46,8 +47,8 @@ fn jwt_part(jwt: &str, position: usize) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
-    let host = Host::start(|config| {
+async fn an_identity_carries_its_workload_claims_and_expires_with_its_allocation() {
+    let host = TestHost::start(|config| {
         let extra_claims = [("place".to_owned(), "${node.datacenter}/${job.id}".to_owned())].into();
         let vault = nomadd_server::config::VaultIdentity { extra_claims, ..Default::default() };
         config.identity.vaults.insert("default".into(), vault);
@@ -56,24 +57,24 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     .await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let claims = json!({"Name": "default", "RequiredExtraClaims": {"step": "${task.name}"}, "OptionalExtraClaims": {"unused": "x"}});
-    let namespaces = vec![object(claims)];
-    host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
+    let namespaces = vec![from_json(claims)];
+    host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     nomadd_server::namespaces::upsert(server, caller, namespaces).await.unwrap();
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let mut with_vault = crate::harness::node(1);
     with_vault.attributes.insert("vault.version".into(), "1.20.0".into());
     node.register(with_vault).await;
-    host.register(job("report", |job| {
+    host.register_job(job("report", |job| {
         (job["Type"], job["ParameterizedJob"]) = (json!("batch"), json!({}));
         job["TaskGroups"][0]["Tasks"][0]["Vault"] = json!({"Role": "reader"});
     }))
     .await;
     let request = JobDispatchRequest { job_id: "report".into(), ..Default::default() };
     let child = jobs::dispatch(server, caller, "default", request, "").await.unwrap().1.dispatched_job_id;
-    let allocation = placed(&host, &child).await;
+    let allocation = wait_for_allocation(&host, &child).await;
 
-    let for_vault = sign(&node, allocation, "vault_default").await.unwrap();
-    let claims = jwt_part(&for_vault, 1);
+    let vault_jwt = sign(&node, allocation, "vault_default").await.unwrap();
+    let claims = jwt_part(&vault_jwt, 1);
     assert_eq!(claims["sub"], "global:default:report:g:t:vault_default");
     assert_eq!(
         [&claims["aud"], &claims["vault_role"], &claims["iss"]],
@@ -81,11 +82,11 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     );
     assert_eq!([&claims["nomad_job_id"], &claims["extra_claims"]["place"]], ["report", "dc1/report"]);
     assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), 3600);
-    assert_eq!(identity::jwks(server).await.unwrap()["keys"][1]["kid"], jwt_part(&for_vault, 0)["kid"]);
+    assert_eq!(identity::jwks(server).await.unwrap()["keys"][1]["kid"], jwt_part(&vault_jwt, 0)["kid"]);
     assert_eq!(identity::discovery(server).unwrap()["jwks_uri"], "https://nomad.example/.well-known/jwks.json");
     assert!(matches!(sign(&node, allocation, "unknown").await, Err(RpcError::Refused(_))));
-    let outsider = FakeNode::start(&host, 2, Behaviour::Run).await;
-    assert!(matches!(sign(&outsider, allocation, "default").await, Err(RpcError::Refused(_))));
+    let other_node = FakeNode::start(&host, 2, Behaviour::Run).await;
+    assert!(matches!(sign(&other_node, allocation, "default").await, Err(RpcError::Refused(_))));
 
     let jwt = sign(&node, allocation, "default").await.unwrap();
     assert_eq!(jwt_part(&jwt, 1)["exp"], Value::Null);
@@ -105,35 +106,38 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
 async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
     let host = start_with_acls().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("web", |_| ())).await;
-    let allocation = placed(&host, "web").await;
-    let outsider = FakeNode::start(&host, 2, Behaviour::Run).await;
+    host.register_job(job("web", |_| ())).await;
+    let allocation = wait_for_allocation(&host, "web").await;
+    let other_node = FakeNode::start(&host, 2, Behaviour::Run).await;
     put(&host, "nomad/jobs/web", "own").await;
     put(&host, "nomad/jobs/db", "foreign").await;
     for key in ["web/a", "db/a"] {
-        kv::write(&host.server, set(key, "1")).await.unwrap();
+        kv::write(&host.server, set_request(key, "1")).await.unwrap();
     }
     let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
     let workload = DataKey::Workload { allocation, task: "t".into() };
     for (requester, key) in [
         (&node, variable("nomad/jobs/db")),
         (&node, DataKey::Kv { key: "web/a".into() }),
-        (&outsider, variable("nomad/jobs/web")),
-        (&outsider, workload.clone()),
+        (&other_node, variable("nomad/jobs/web")),
+        (&other_node, workload.clone()),
     ] {
         assert!(matches!(watch(requester, key.clone()).await, Err(RpcError::Refused(_))), "{key:?}");
     }
-    assert!(next(&mut watch(&node, variable("nomad/jobs/web")).await.unwrap()).await.variable.is_some());
-    let all = DataKey::Variables { namespace: "default".into(), prefix: "".into() };
-    let listed = next(&mut watch(&node, all).await.unwrap()).await.variables;
+    assert!(next_value(&mut watch(&node, variable("nomad/jobs/web")).await.unwrap()).await.variable.is_some());
+    let all_variables = DataKey::Variables { namespace: "default".into(), prefix: "".into() };
+    let listed = next_value(&mut watch(&node, all_variables).await.unwrap()).await.variables;
     assert_eq!(listed.iter().map(|meta| &*meta.path).collect::<Vec<_>>(), ["nomad/jobs/web"]);
 
     let mut tree = watch(&node, DataKey::KvTree { prefix: "".into() }).await.unwrap();
     let mut grants = watch(&node, workload).await.unwrap();
-    assert_eq!((next(&mut tree).await.entries.len(), next(&mut grants).await.grant.unwrap().policies.len()), (0, 0));
-    let attached = json!({"Namespace": "default", "JobID": "web"});
-    let policy = json!({"Name": "web", "Rules": "kv \"web/*\" { policy = \"read\" }", "JobACL": attached});
-    acl::put_policy(&host.server, object(policy)).await.unwrap();
-    assert_eq!(next(&mut tree).await.entries.iter().map(|entry| &*entry.key).collect::<Vec<_>>(), ["web/a"]);
-    assert_eq!(next(&mut grants).await.grant.unwrap().policies.len(), 1);
+    assert_eq!(
+        (next_value(&mut tree).await.entries.len(), next_value(&mut grants).await.grant.unwrap().policies.len()),
+        (0, 0)
+    );
+    let job_acl = json!({"Namespace": "default", "JobID": "web"});
+    let policy = json!({"Name": "web", "Rules": "kv \"web/*\" { policy = \"read\" }", "JobACL": job_acl});
+    acl::put_policy(&host.server, from_json(policy)).await.unwrap();
+    assert_eq!(next_value(&mut tree).await.entries.iter().map(|entry| &*entry.key).collect::<Vec<_>>(), ["web/a"]);
+    assert_eq!(next_value(&mut grants).await.grant.unwrap().policies.len(), 1);
 }

@@ -5,7 +5,7 @@ use nomadd_server::config::SearchConfig;
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, search};
 
-use crate::harness::{Host, job};
+use crate::harness::{TestHost, job};
 
 fn scale_to(count: i64) -> ScalingRequest {
     let target = [("Group".to_owned(), "g".to_owned())].into();
@@ -14,7 +14,7 @@ fn scale_to(count: i64) -> ScalingRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_max_count_bounds_registration_and_scaling() {
-    let host = Host::start(|config| (config.job_max_count, config.schedulers) = (60_000, 0)).await;
+    let host = TestHost::start(|config| (config.job_max_count, config.schedulers) = (60_000, 0)).await;
     let with_count = |count: i64| Some(job("web", |job| job["TaskGroups"][0]["Count"] = count.into()));
     let request = |count| JobRegisterRequest { job: with_count(count), ..JobRegisterRequest::default() };
     let (server, caller) = (&host.server, &Caller::anonymous());
@@ -29,15 +29,15 @@ async fn job_max_count_bounds_registration_and_scaling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_start_and_scale_keep_the_source_and_a_changed_job_does_not() {
-    let host = Host::start(|config| config.schedulers = 0).await;
+    let host = TestHost::start(|config| config.schedulers = 0).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let submission = Some(JobSubmission { source: "job \"web\" {}".to_owned(), ..JobSubmission::default() });
     let request = JobRegisterRequest { job: Some(job("web", |_| ())), submission, ..JobRegisterRequest::default() };
     jobs::register(server, caller, request).await.unwrap();
     jobs::deregister(server, caller, "default", "web", StopOptions::default()).await.unwrap();
-    host.register(job("web", |_| ())).await;
+    host.register_job(job("web", |_| ())).await;
     jobs::scale(server, caller, "default", "web", scale_to(2)).await.unwrap();
-    host.register(job("web", |job| job["Priority"] = 60.into())).await;
+    host.register_job(job("web", |job| job["Priority"] = 60.into())).await;
     let state = server.state();
     assert_eq!(state.job("default", "web").unwrap().version, 4);
     let has_source = [0, 1, 2, 3, 4].map(|version| state.job_submission("default", "web", version).is_some());
@@ -46,12 +46,12 @@ async fn stop_start_and_scale_keep_the_source_and_a_changed_job_does_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fuzzy_search_follows_the_search_block() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     for id in ["web-1", "web-2"] {
-        host.register(job(id, |_| ())).await;
+        host.register_job(job(id, |_| ())).await;
     }
     let request = FuzzySearchRequest { text: "web".into(), context: "jobs".into(), ..FuzzySearchRequest::default() };
-    let search = |config| search::fuzzy_with(&config, &host.server.state(), "default", &request, &|_| true);
+    let search = |config| search::fuzzy_with_config(&config, &host.server.state(), "default", &request, &|_| true);
     let limited = search(SearchConfig { limit_results: 1, ..SearchConfig::default() }).unwrap();
     assert_eq!((limited.matches["jobs"].len(), limited.truncations["jobs"]), (1, true));
     assert!(search(SearchConfig { min_term_length: 4, ..SearchConfig::default() }).is_err());

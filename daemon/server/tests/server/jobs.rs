@@ -9,13 +9,13 @@ use nomadd_model::{
 };
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationDoneRequest, EvaluationsWriteRequest,
+    Acknowledged, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationsWriteRequest,
     InProcess, Method, RpcError,
 };
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, EndpointError, RpcService, namespaces, operator};
 
-use crate::harness::{Behaviour, FakeNode, Host, job, live, node, running};
+use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations, node, running_count};
 
 fn caller() -> Caller {
     Caller::anonymous()
@@ -23,38 +23,38 @@ fn caller() -> Caller {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_placed_runs_is_deployed_and_stops() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    let response = host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())).await;
+    let response = host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())).await;
     assert!(response.eval_id.is_some() && response.job_modify_index > 0);
-    host.until("three allocations run", |state| (running(state, "web") == 3).then_some(())).await;
+    host.wait_until("three allocations run", |state| (running_count(state, "web") == 3).then_some(())).await;
     let deployment = host
-        .until("a successful deployment", |state| {
+        .wait_until("a successful deployment", |state| {
             let latest = state.latest_deployment("default", "web")?;
             (latest.status == DeploymentStatus::Successful).then(|| latest.clone())
         })
         .await;
     assert_eq!(deployment.task_groups["g"].healthy_allocs, 3);
     // The evaluation completes after its allocations may already be running.
-    host.until("the evaluation is complete", |state| {
+    host.wait_until("the evaluation is complete", |state| {
         (state.evaluation(response.eval_id)?.status == EvaluationStatus::Complete).then_some(())
     })
     .await;
     assert!(host.server.state().job("default", "web").unwrap().stable);
     jobs::deregister(&host.server, &caller(), "default", "web", StopOptions::default()).await.unwrap();
-    host.until("all allocations complete", |state| {
-        let mut all = state.allocations_by_job("default", "web");
-        all.all(|found| found.client_status == ClientStatus::Complete).then_some(())
+    host.wait_until("all allocations complete", |state| {
+        let mut allocations = state.allocations_by_job("default", "web");
+        allocations.all(|found| found.client_status == ClientStatus::Complete).then_some(())
     })
     .await;
-    host.until("a dead job", |state| (state.job("default", "web")?.status == JobStatus::Dead).then_some(())).await;
+    host.wait_until("a dead job", |state| (state.job("default", "web")?.status == JobStatus::Dead).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
     const COUNT: usize = 700;
-    let host = Host::start(|_| ()).await;
-    let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestHost::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let mut large = node(1);
     large.node_resources.cpu.cpu_shares = 1_000_000;
     large.node_resources.memory.memory_mb = 1_000_000;
@@ -62,7 +62,7 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
     let address = NodeNetworkAddress { address: "10.0.0.1".into(), alias: "default".into(), ..Default::default() };
     large.node_resources.node_networks =
         vec![NodeNetworkResource { addresses: vec![address], ..NodeNetworkResource::default() }];
-    fake.register(large).await;
+    fake_node.register(large).await;
     // A port keeps allocations from sharing their resources. With a hundred long names, each stored twice, that is 50
     // KB each.
     let wide = job("wide", |job| {
@@ -75,28 +75,31 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
         };
         group["Tasks"] = (0..100).map(task).collect();
     });
-    host.register(wide).await;
-    host.until("all allocations are placed", |state| (live(state, "wide").len() == COUNT).then_some(())).await;
+    host.register_job(wide).await;
+    host.wait_until("all allocations are placed", |state| {
+        (live_allocations(state, "wide").len() == COUNT).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
-    let host = Host::start(|config| {
+    let host = TestHost::start(|config| {
         config.schedulers = 0;
         config.broker.delivery_limit = 1;
     })
     .await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    let (place, _) = host.plan_placement("web", node.id).await;
-    host.server.raft().propose(place).await.unwrap();
+    let (placement, _) = host.plan_placement("web", node.id).await;
+    host.server.raft().propose(placement).await.unwrap();
     let purge = StopOptions { purge: true, ..StopOptions::default() };
     let id = jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap().1.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;
-    let done = EvaluationDoneRequest { id, token: delivery.token };
-    let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &done).await.unwrap();
+    let done_request = EvaluationAckRequest { id, token: delivery.token };
+    let _: Acknowledged = call(&leader, Method::EvaluationNack, &done_request).await.unwrap();
     let failed = host
-        .until("the status is failed", |state| {
+        .wait_until("the status is failed", |state| {
             state.evaluation(id).filter(|found| found.status == EvaluationStatus::Failed).cloned()
         })
         .await;
@@ -116,18 +119,18 @@ async fn dequeue(leader: &InProcess) -> EvaluationDequeueResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_result_of_a_stale_delivery_is_not_written() {
-    let host = Host::start(|config| config.schedulers = 0).await;
-    let id = host.register(job("web", |_| ())).await.eval_id;
+    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let id = host.register_job(job("web", |_| ())).await.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;
     assert!(delivery.now.0 > 0, "the delivery carries the leader's time");
     let token = delivery.token;
-    let _: Acknowledged = call(&leader, Method::EvaluationRefuse, &EvaluationDoneRequest { id, token }).await.unwrap();
+    let _: Acknowledged = call(&leader, Method::EvaluationNack, &EvaluationAckRequest { id, token }).await.unwrap();
     let mut evaluation = delivery.evaluation.unwrap();
     evaluation.status = EvaluationStatus::Complete;
     let write = |token| EvaluationsWriteRequest { evaluations: vec![evaluation.clone()], id, token };
-    let late: Result<Acknowledged, RpcError> = call(&leader, Method::EvaluationsWrite, &write(token)).await;
-    assert!(late.is_err());
+    let stale_write: Result<Acknowledged, RpcError> = call(&leader, Method::EvaluationsWrite, &write(token)).await;
+    assert!(stale_write.is_err());
     let status = || host.server.state().evaluation(id).unwrap().status;
     assert_eq!(status(), EvaluationStatus::Pending);
     // A write without a delivery token is accepted.
@@ -136,8 +139,8 @@ async fn the_result_of_a_stale_delivery_is_not_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_with_too_many_variables_is_not_kept() {
-    let host = Host::start(|config| config.job_max_source_size = 100).await;
+async fn an_oversized_submission_is_not_stored() {
+    let host = TestHost::start(|config| config.job_max_source_size = 100).await;
     let submit = async |id: &str, length: usize| {
         let (source, variables) = ("job {}".to_owned(), "v".repeat(length));
         let submission = JobSubmission { source, variables, ..JobSubmission::default() };
@@ -153,17 +156,17 @@ async fn a_source_with_too_many_variables_is_not_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_without_a_node_waits_until_one_comes() {
-    let host = Host::start(|_| ()).await;
-    host.register(job("early", |_| ())).await;
+async fn a_job_is_blocked_until_a_node_registers() {
+    let host = TestHost::start(|_| ()).await;
+    host.register_job(job("early", |_| ())).await;
     let blocked = host
-        .until("a blocked evaluation", |state| {
+        .wait_until("a blocked evaluation", |state| {
             state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).cloned()
         })
         .await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("the allocation runs", |state| (running(state, "early") == 1).then_some(())).await;
-    host.until("the blocked evaluation is complete", |state| {
+    host.wait_until("the allocation runs", |state| (running_count(state, "early") == 1).then_some(())).await;
+    host.wait_until("the blocked evaluation is complete", |state| {
         (state.evaluation(blocked.id)?.status == EvaluationStatus::Complete).then_some(())
     })
     .await;
@@ -171,7 +174,7 @@ async fn a_job_without_a_node_waits_until_one_comes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     // The node has capacity for one allocation.
     let large = |id: &str, priority: i64| {
@@ -180,19 +183,22 @@ async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
             job["TaskGroups"][0]["Tasks"][0]["Resources"]["MemoryMB"] = 6000.into();
         })
     };
-    host.register(large("low", 20)).await;
-    host.until("the allocation runs", |state| (running(state, "low") == 1).then_some(())).await;
-    let blocked = host.register(large("high", 80)).await.eval_id;
-    host.until("the high-priority job is blocked", |state| state.evaluation(blocked)?.blocked_eval.is_some().then_some(())).await;
+    host.register_job(large("low", 20)).await;
+    host.wait_until("the allocation runs", |state| (running_count(state, "low") == 1).then_some(())).await;
+    let blocked = host.register_job(large("high", 80)).await.eval_id;
+    host.wait_until("the high-priority job is blocked", |state| {
+        state.evaluation(blocked)?.blocked_eval.is_some().then_some(())
+    })
+    .await;
     let mut config = host.server.state().scheduler_configuration().clone();
     config.preemption_config.service_scheduler_enabled = true;
     operator::set_scheduler_configuration(&host.server, &caller(), config, None).await.unwrap();
-    host.until("the high-priority job runs", |state| (running(state, "high") == 1).then_some(())).await;
+    host.wait_until("the high-priority job runs", |state| (running_count(state, "high") == 1).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_batch_allocation_is_placed_again_and_a_finished_one_is_not() {
-    let host = Host::start(|_| ()).await;
+async fn a_failed_batch_allocation_is_rescheduled_and_a_complete_one_is_not() {
+    let host = TestHost::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Complete).await;
     let batch = |id: &str| {
         job(id, |job| {
@@ -203,38 +209,41 @@ async fn a_failed_batch_allocation_is_placed_again_and_a_finished_one_is_not() {
             });
         })
     };
-    host.register(batch("done")).await;
-    host.until("a dead job", |state| (state.job("default", "done")?.status == JobStatus::Dead).then_some(())).await;
+    host.register_job(batch("done")).await;
+    host.wait_until("a dead job", |state| (state.job("default", "done")?.status == JobStatus::Dead).then_some(()))
+        .await;
     node.set_behaviour(Behaviour::Fail);
-    host.register(batch("again")).await;
+    host.register_job(batch("again")).await;
     let first = host
-        .until("a failed allocation with a follow-up", |state| {
+        .wait_until("a failed allocation with a follow-up", |state| {
             state.allocations_by_job("default", "again").find(|found| found.followup_eval_id.is_some()).cloned()
         })
         .await;
     let state = host.server.state();
-    let followup = state.evaluation(first.followup_eval_id).expect("the follow-up evaluation is committed with the plan");
+    let followup =
+        state.evaluation(first.followup_eval_id).expect("the follow-up evaluation is committed with the plan");
     assert!(followup.wait_until.unix_nanos() > 0);
     node.set_behaviour(Behaviour::Complete);
     // On a slow machine the first replacement may have failed, too.
-    host.until("a replacement that completes", |state| {
-        let mut all = state.allocations_by_job("default", "again");
-        all.find(|found| found.previous_allocation.is_some() && found.client_status == ClientStatus::Complete)
+    host.wait_until("a replacement that completes", |state| {
+        let mut allocations = state.allocations_by_job("default", "again");
+        allocations
+            .find(|found| found.previous_allocation.is_some() && found.client_status == ClientStatus::Complete)
             .map(|_| ())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unhealthy_allocation_that_may_not_be_placed_again_fails_the_deployment() {
-    let host = Host::start(|_| ()).await;
+async fn an_unhealthy_allocation_that_cannot_be_rescheduled_fails_the_deployment() {
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Fail).await;
-    host.register(job("crash", |job| {
+    host.register_job(job("crash", |job| {
         job["TaskGroups"][0]["ReschedulePolicy"] = serde_json::json!({ "Attempts": 0, "Unlimited": false });
     }))
     .await;
     let failed = host
-        .until("a failed deployment", |state| {
+        .wait_until("a failed deployment", |state| {
             let latest = state.latest_deployment("default", "crash")?;
             (latest.status == DeploymentStatus::Failed).then(|| latest.clone())
         })
@@ -244,19 +253,20 @@ async fn an_unhealthy_allocation_that_may_not_be_placed_again_fails_the_deployme
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected() {
-    let host = Host::simulated().await;
+    let host = TestHost::simulated().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     // The node stays registered but reports no allocations.
     node.stop();
     let scenario = async {
-        host.register(job("web", |_| ())).await;
+        host.register_job(job("web", |_| ())).await;
         let status =
             |state: &nomadd_state::State| state.latest_deployment("default", "web").map(|latest| latest.status);
-        host.until("an allocation", |state| state.allocations_by_job("default", "web").next().map(|_| ())).await;
+        host.wait_until("an allocation", |state| state.allocations_by_job("default", "web").next().map(|_| ())).await;
         // Longer than the 10 minutes that a deployment may go without progress.
         host.set_clock_back_for(std::time::Duration::from_secs(660)).await;
         assert_eq!(status(&host.server.state()), Some(DeploymentStatus::Running));
-        host.until("the status is failed", |state| (status(state)? == DeploymentStatus::Failed).then_some(())).await;
+        host.wait_until("the status is failed", |state| (status(state)? == DeploymentStatus::Failed).then_some(()))
+            .await;
     };
     tokio::select! {
         () = node.send_heartbeats() => (),
@@ -265,8 +275,8 @@ async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_update_goes_on_as_allocations_become_healthy() {
-    let host = Host::start(|_| ()).await;
+async fn a_rolling_update_proceeds_as_allocations_become_healthy() {
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let version = |value: &'static str| {
         job("roll", move |job| {
@@ -274,26 +284,26 @@ async fn a_rolling_update_goes_on_as_allocations_become_healthy() {
             job["TaskGroups"][0]["Tasks"][0]["Env"] = serde_json::json!({ "V": value });
         })
     };
-    host.register(version("1")).await;
+    host.register_job(version("1")).await;
     let deployed = |version: u64| {
         move |state: &nomadd_state::State| {
             let latest = state.latest_deployment("default", "roll")?;
             (latest.job_version == version && latest.status == DeploymentStatus::Successful).then_some(())
         }
     };
-    host.until("the first deployment", deployed(0)).await;
-    host.register(version("2")).await;
-    host.until("the second deployment", deployed(1)).await;
+    host.wait_until("the first deployment", deployed(0)).await;
+    host.register_job(version("2")).await;
+    host.wait_until("the second deployment", deployed(1)).await;
     let state = host.server.state();
-    assert!(live(&state, "roll").iter().all(|found| found.job_version == 1));
+    assert!(live_allocations(&state, "roll").iter().all(|found| found.job_version == 1));
     let revert = JobRevertRequest { job_id: "roll".into(), job_version: 0, ..JobRevertRequest::default() };
     jobs::revert(&host.server, &caller(), revert).await.unwrap();
-    host.until("the reverted deployment", deployed(2)).await;
+    host.wait_until("the reverted deployment", deployed(2)).await;
     let state = host.server.state();
     let env = &state.job("default", "roll").unwrap().task_groups[0].tasks[0].env;
     assert_eq!(env["V"], "1");
-    let same = JobRevertRequest { job_id: "roll".into(), job_version: 2, ..JobRevertRequest::default() };
-    let error = jobs::revert(&host.server, &caller(), same).await.unwrap_err();
+    let to_current = JobRevertRequest { job_id: "roll".into(), job_version: 2, ..JobRevertRequest::default() };
+    let error = jobs::revert(&host.server, &caller(), to_current).await.unwrap_err();
     assert_eq!(error, EndpointError::refused("can't revert to current version"));
     let unknown = JobRevertRequest { job_id: "roll".into(), job_version: 50, ..JobRevertRequest::default() };
     let error = jobs::revert(&host.server, &caller(), unknown).await.unwrap_err();
@@ -302,11 +312,11 @@ async fn a_rolling_update_goes_on_as_allocations_become_healthy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revert_passes_admission_again() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     for count in [1, 2] {
-        host.register(job("web", |job| job["TaskGroups"][0]["Count"] = count.into())).await;
+        host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = count.into())).await;
     }
-    let refused = async || {
+    let revert_error = async || {
         let revert = JobRevertRequest { job_id: "web".into(), job_version: 0, ..JobRevertRequest::default() };
         jobs::revert(&host.server, &caller(), revert).await.unwrap_err().message
     };
@@ -314,29 +324,29 @@ async fn a_revert_passes_admission_again() {
     let capabilities = Some(NamespaceCapabilities { disabled_task_drivers, ..NamespaceCapabilities::default() });
     let namespace = Namespace { name: "default".into(), capabilities, ..Namespace::default() };
     namespaces::upsert(&host.server, &caller(), vec![namespace]).await.unwrap();
-    assert!(refused().await.contains("used task driver \"mock_driver\" is not allowed"));
+    assert!(revert_error().await.contains("used task driver \"mock_driver\" is not allowed"));
     let mut config = host.server.state().scheduler_configuration().clone();
     config.reject_job_registration = true;
     operator::set_scheduler_configuration(&host.server, &caller(), config, None).await.unwrap();
-    assert!(refused().await.starts_with("Job registration, dispatch, and scale are disabled"));
+    assert!(revert_error().await.starts_with("Job registration, dispatch, and scale are disabled"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_version_of_a_purged_job_is_not_reverted_to() {
-    let host = Host::start(|_| ()).await;
+async fn reverting_to_a_version_of_a_purged_job_fails() {
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let version = |value: &'static str| {
         job("web", move |job| job["TaskGroups"][0]["Tasks"][0]["Env"] = serde_json::json!({ "V": value }))
     };
-    host.register(version("1")).await;
-    host.register(version("2")).await;
-    host.until("an allocation of the second version", |state| {
+    host.register_job(version("1")).await;
+    host.register_job(version("2")).await;
+    host.wait_until("an allocation of the second version", |state| {
         state.allocations_by_job("default", "web").any(|found| found.job_version == 1).then_some(())
     })
     .await;
     let purge = StopOptions { purge: true, ..StopOptions::default() };
     jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap();
-    host.register(version("3")).await;
+    host.register_job(version("3")).await;
     assert!(host.server.state().job_version("default", "web", 1).is_some(), "the allocation retains the old version");
     let revert = JobRevertRequest { job_id: "web".into(), job_version: 1, ..JobRevertRequest::default() };
     let error = jobs::revert(&host.server, &caller(), revert).await.unwrap_err();
@@ -345,13 +355,13 @@ async fn a_version_of_a_purged_job_is_not_reverted_to() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scaling_enforces_its_bounds_and_records_events() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("web", |job| {
+    host.register_job(job("web", |job| {
         job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Min": 1, "Max": 4, "Enabled": true, "Policy": {} });
     }))
     .await;
-    host.until("a successful deployment", |state| {
+    host.wait_until("a successful deployment", |state| {
         (state.latest_deployment("default", "web")?.status == DeploymentStatus::Successful).then_some(())
     })
     .await;
@@ -372,7 +382,7 @@ async fn scaling_enforces_its_bounds_and_records_events() {
     }
     let (_, response) = jobs::scale(&host.server, &caller(), "default", "web", request(Some(3), "g")).await.unwrap();
     assert!(response.eval_id.is_some());
-    host.until("three allocations run", |state| (running(state, "web") == 3).then_some(())).await;
+    host.wait_until("three allocations run", |state| (running_count(state, "web") == 3).then_some(())).await;
     let status = jobs::scale_status(&host.server.state(), "default", "web").unwrap();
     let group = &status.task_groups["g"];
     assert_eq!((group.desired, group.running), (3, 3));
@@ -381,26 +391,26 @@ async fn scaling_enforces_its_bounds_and_records_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scaling_policy_has_an_id_of_its_own_that_stays() {
-    let host = Host::start(|_| ()).await;
+async fn a_scaling_policy_id_is_unique_and_stable_across_updates() {
+    let host = TestHost::start(|_| ()).await;
     let id = |job: &str| host.server.state().job("default", job).unwrap().task_groups[0].scaling.as_ref().unwrap().id;
     let scaled = |max: i64| job("web", |job| job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Max": max }));
-    host.register(scaled(4)).await;
+    host.register_job(scaled(4)).await;
     let first = id("web");
     assert!(first.is_some());
-    host.register(scaled(5)).await;
+    host.register_job(scaled(5)).await;
     assert_eq!(id("web"), first);
-    let read = spec::Job::from(&**host.server.state().job("default", "web").unwrap());
-    host.register(spec::Job { id: Some("copy".into()), ..read }).await;
+    let stored_job = spec::Job::from(&**host.server.state().job("default", "web").unwrap());
+    host.register_job(spec::Job { id: Some("copy".into()), ..stored_job }).await;
     assert!(id("copy").is_some() && id("copy") != first);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_reports_the_changes_and_writes_nothing() {
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(job("web", |_| ())).await;
-    host.until("the allocation runs", |state| (running(state, "web") == 1).then_some(())).await;
+    host.register_job(job("web", |_| ())).await;
+    host.wait_until("the allocation runs", |state| (running_count(state, "web") == 1).then_some(())).await;
     let request = JobPlanRequest {
         diff: true,
         job: Some(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())),
@@ -418,7 +428,7 @@ async fn a_plan_reports_the_changes_and_writes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn an_invalid_job_is_rejected_and_nothing_is_written() {
-    let host = Host::simulated().await;
+    let host = TestHost::simulated().await;
     // By then a new leader has finished its own initial writes.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     let before = host.server.state().index();
@@ -432,8 +442,8 @@ async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let request = JobValidateRequest { job: Some(invalid), ..JobValidateRequest::default() };
     let response = jobs::validate(&host.server, &caller(), request).unwrap();
     assert_eq!(response.validation_errors, ["Missing job task groups"]);
-    let nowhere = job("x", |job| job["Namespace"] = "nope".into());
-    let request = JobRegisterRequest { job: Some(nowhere), ..JobRegisterRequest::default() };
+    let in_unknown_namespace = job("x", |job| job["Namespace"] = "nope".into());
+    let request = JobRegisterRequest { job: Some(in_unknown_namespace), ..JobRegisterRequest::default() };
     let error = jobs::register(&host.server, &caller(), request).await.unwrap_err();
     assert_eq!(error.message, "1 error occurred:\n\t* job \"x\" is in nonexistent namespace \"nope\"\n\n");
     let enforced = JobRegisterRequest {
@@ -445,38 +455,39 @@ async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let error = jobs::register(&host.server, &caller(), enforced).await.unwrap_err();
     assert_eq!(error.message, "Enforcing job modify index 7: job does not exist");
     assert!(host.server.state().job("default", "x").is_none());
-    let (index, gone) =
+    let (index, deregistered) =
         jobs::deregister(&host.server, &caller(), "default", "x", StopOptions::default()).await.unwrap();
-    assert_eq!((index, gone.eval_id.to_string()), (0, String::new()));
+    assert_eq!((index, deregistered.eval_id.to_string()), (0, String::new()));
     assert!(host.server.state().index() <= before + 1, "only the rejected registration is in the log");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_can_be_paused_resumed_and_failed_but_not_promoted() {
-    use nomadd_server::deployments::{self, Progress};
+    use nomadd_server::deployments::{self, PauseAction};
     // Nothing reports health here, so the deployment stays active.
-    let host = Host::start(|_| ()).await;
-    host.register(job("web", |job| {
+    let host = TestHost::start(|_| ()).await;
+    host.register_job(job("web", |job| {
         job["TaskGroups"][0]["Networks"] = serde_json::json!([{ "DynamicPorts": [{ "Label": "http" }] }]);
         job["TaskGroups"][0]["Services"] =
             serde_json::json!([{ "Name": "web", "Provider": "nomad", "PortLabel": "http", "Checks": [{ "Type": "http", "Path": "/", "Interval": 1_000_000_000, "Timeout": 1_000_000_000 }] }]);
     }))
     .await;
-    let id = host.until("a deployment", |state| state.latest_deployment("default", "web").map(|found| found.id)).await;
+    let id =
+        host.wait_until("a deployment", |state| state.latest_deployment("default", "web").map(|found| found.id)).await;
     let status = || host.server.state().deployment(id).unwrap().status;
     assert_eq!(host.server.state().deployment(id).unwrap().status_description, "Deployment is running");
-    deployments::set_progress(&host.server, &caller(), id, Progress::Pause).await.unwrap();
+    deployments::set_paused(&host.server, &caller(), id, PauseAction::Pause).await.unwrap();
     assert_eq!(status(), DeploymentStatus::Paused);
     let error = deployments::promote(&host.server, &caller(), id, None).await.unwrap_err();
     assert!(error.message.starts_with("no canaries to promote"), "{error}");
-    let (_, resumed) = deployments::set_progress(&host.server, &caller(), id, Progress::Resume).await.unwrap();
+    let (_, resumed) = deployments::set_paused(&host.server, &caller(), id, PauseAction::Resume).await.unwrap();
     assert!(resumed.eval_id.is_some());
     assert_eq!(status(), DeploymentStatus::Running);
     deployments::fail(&host.server, &caller(), id).await.unwrap();
     assert_eq!(status(), DeploymentStatus::Failed);
     let error = deployments::fail(&host.server, &caller(), id).await.unwrap_err();
     assert_eq!((error.status, error.message.as_str()), (500, "can't fail terminal deployment"));
-    let nothing = nomadd_model::DeploymentId::from_random([7; 16]);
-    let error = deployments::fail(&host.server, &caller(), nothing).await.unwrap_err();
+    let unknown_id = nomadd_model::DeploymentId::from_random([7; 16]);
+    let error = deployments::fail(&host.server, &caller(), unknown_id).await.unwrap_err();
     assert_eq!((error.status, error.message.as_str()), (404, "deployment not found"));
 }

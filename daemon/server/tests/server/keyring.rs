@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nomadd_server::{Caller, keyring, operator};
 
-use crate::harness::{Host, job};
+use crate::harness::{TestHost, job};
 
 /// Whether any file below a directory contains these bytes. A running server may delete files meanwhile.
 pub fn contains_bytes(directory: &Path, secret: &[u8]) -> bool {
@@ -19,10 +19,10 @@ pub fn contains_bytes(directory: &Path, secret: &[u8]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
-    let host = Host::start(|_| ()).await;
-    host.until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
-    host.register(job("web", |_| ())).await;
+async fn private_keys_are_not_stored_in_plaintext() {
+    let host = TestHost::start(|_| ()).await;
+    host.wait_until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
+    host.register_job(job("web", |_| ())).await;
     host.server.raft().snapshot_now().await.unwrap();
     let path = host.directory().join("saved");
     operator::save_snapshot(&host.server, &Caller::anonymous(), std::fs::File::create(&path).unwrap()).await.unwrap();
@@ -40,23 +40,23 @@ async fn a_private_key_is_in_no_file_of_log_or_snapshots() {
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(x).unwrap()
     };
     assert!(contains_bytes(host.directory(), &public), "the same search finds the public key");
-    assert!(keyring::list(&host.server).iter().all(|report| report.lost.is_none()));
+    assert!(keyring::list(&host.server).iter().all(|report| report.decrypt_error.is_none()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_its_keystore_reports_lost_keys_and_generates_a_new_one() {
-    let host = Host::start(|_| ()).await;
-    let old = host.until("a root key exists", |state| state.root_keys().next().map(|key| key.meta.key_id)).await;
+    let host = TestHost::start(|_| ()).await;
+    let old = host.wait_until("a root key exists", |state| state.root_keys().next().map(|key| key.meta.key_id)).await;
     let directory = host.stop().await;
     std::fs::remove_file(directory.path().join("server/keystore")).unwrap();
-    let host = Host::open(directory, |_| ()).await;
-    host.until("a second root key exists", |state| (state.root_keys().count() == 2).then_some(())).await;
+    let host = TestHost::open(directory, |_| ()).await;
+    host.wait_until("a second root key exists", |state| (state.root_keys().count() == 2).then_some(())).await;
     let reports = keyring::list(&host.server);
     for report in reports {
         let is_old = report.meta.key_id == old;
-        assert_eq!(report.lost.is_some(), is_old);
+        assert_eq!(report.decrypt_error.is_some(), is_old);
         assert_eq!(report.meta.state == "active", !is_old);
-        if let Some(lost) = report.lost {
+        if let Some(lost) = report.decrypt_error {
             assert!(lost.starts_with("it was encrypted with a different keystore"), "{lost}");
         }
     }

@@ -6,26 +6,26 @@ use nomadd_model::{DeploymentStatus, Duration, EvaluationStatus, NodeStatus};
 use nomadd_server::Caller;
 use nomadd_state::Command;
 
-use crate::harness::{Behaviour, FakeNode, Host, job, running};
+use crate::harness::{Behaviour, FakeNode, TestHost, job, running_count};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_evaluations_are_processed_after_a_restart() {
+async fn pending_and_blocked_evaluations_are_processed_after_a_restart() {
     // No worker processes evaluations.
-    let host = Host::start(|config| config.schedulers = 0).await;
-    let pending = host.register(job("pending", |_| ())).await;
+    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let pending = host.register_job(job("pending", |_| ())).await;
     let directory = host.stop().await;
-    let host = Host::open(directory, |_| ()).await;
+    let host = TestHost::open(directory, |_| ()).await;
     let blocked = host
-        .until("the pending evaluation is complete and another is blocked", |state| {
-            let done = state.evaluation(pending.eval_id)?;
-            (done.status == EvaluationStatus::Complete).then_some(done.blocked_eval)
+        .wait_until("the pending evaluation is complete and another is blocked", |state| {
+            let evaluation = state.evaluation(pending.eval_id)?;
+            (evaluation.status == EvaluationStatus::Complete).then_some(evaluation.blocked_eval)
         })
         .await;
     let directory = host.stop().await;
-    let host = Host::open(directory, |_| ()).await;
+    let host = TestHost::open(directory, |_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("the job runs", |state| (running(state, "pending") == 1).then_some(())).await;
-    host.until("the blocked evaluation is complete", |state| {
+    host.wait_until("the job runs", |state| (running_count(state, "pending") == 1).then_some(())).await;
+    host.wait_until("the blocked evaluation is complete", |state| {
         (state.evaluation(blocked)?.status == EvaluationStatus::Complete).then_some(())
     })
     .await;
@@ -33,36 +33,37 @@ async fn open_evaluations_are_processed_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_unblocks_evaluations_for_a_node_that_joined_earlier() {
-    let host = Host::start(|_| ()).await;
-    host.register(job("waiting", |_| ())).await;
-    host.until("an evaluation is blocked", |state| {
+    let host = TestHost::start(|_| ()).await;
+    host.register_job(job("waiting", |_| ())).await;
+    host.wait_until("an evaluation is blocked", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
     let directory = host.stop().await;
     // The node joins while no worker processes evaluations.
-    let host = Host::open(directory, |config| config.schedulers = 0).await;
+    let host = TestHost::open(directory, |config| config.schedulers = 0).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let id = node.id;
-    host.until("the node is ready", |state| (state.node(id)?.status == NodeStatus::Ready).then_some(())).await;
+    host.wait_until("the node is ready", |state| (state.node(id)?.status == NodeStatus::Ready).then_some(())).await;
     let directory = host.stop().await;
-    let host = Host::open(directory, |_| ()).await;
-    host.until("the job is placed", |state| state.allocations_by_job("default", "waiting").next().map(|_| ())).await;
+    let host = TestHost::open(directory, |_| ()).await;
+    host.wait_until("the job is placed", |state| state.allocations_by_job("default", "waiting").next().map(|_| ()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_newest_pending_evaluation_of_a_job_is_processed() {
-    let host = Host::start(|config| config.schedulers = 0).await;
-    let first = host.register(job("web", |_| ())).await;
-    let second = host.register(job("web", |_| ())).await;
-    let third = host.register(job("web", |_| ())).await;
+    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let first = host.register_job(job("web", |_| ())).await;
+    let second = host.register_job(job("web", |_| ())).await;
+    let third = host.register_job(job("web", |_| ())).await;
     let directory = host.stop().await;
-    let host = Host::open(directory, |_| ()).await;
+    let host = TestHost::open(directory, |_| ()).await;
     let status = |id| move |state: &nomadd_state::State| state.evaluation(id).map(|found| found.status);
-    host.until("all three evaluations are terminal", |state| {
-        let over =
+    host.wait_until("all three evaluations are terminal", |state| {
+        let terminal =
             [first.eval_id, second.eval_id, third.eval_id].map(|id| status(id)(state)?.is_terminal().then_some(()));
-        over.into_iter().collect::<Option<Vec<_>>>().map(|_| ())
+        terminal.into_iter().collect::<Option<Vec<_>>>().map(|_| ())
     })
     .await;
     let state = host.server.state();
@@ -72,7 +73,7 @@ async fn only_the_newest_pending_evaluation_of_a_job_is_processed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deployment_that_is_half_way_goes_on_after_a_restart() {
+async fn a_deployment_in_progress_resumes_after_a_restart() {
     let version = |number: u64| {
         job("roll", |job| {
             job["TaskGroups"][0]["Count"] = 2.into();
@@ -85,76 +86,76 @@ async fn a_deployment_that_is_half_way_goes_on_after_a_restart() {
             (latest.job_version == number && latest.status == DeploymentStatus::Successful).then_some(())
         }
     };
-    let host = Host::start(|_| ()).await;
+    let host = TestHost::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.register(version(0)).await;
-    host.until("the first deployment succeeds", successful(0)).await;
+    host.register_job(version(0)).await;
+    host.wait_until("the first deployment succeeds", successful(0)).await;
     // The first allocation of the new version is never reported healthy.
     node.stop();
-    host.register(version(1)).await;
-    host.until("the first new allocation is placed", |state| {
+    host.register_job(version(1)).await;
+    host.wait_until("the first new allocation is placed", |state| {
         let latest = state.latest_deployment("default", "roll")?;
         (latest.job_version == 1 && latest.task_groups["g"].placed_allocs > 0).then_some(())
     })
     .await;
     let directory = host.stop().await;
-    let host = Host::open(directory, |_| ()).await;
+    let host = TestHost::open(directory, |_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("the second deployment succeeds", successful(1)).await;
+    host.wait_until("the second deployment succeeds", successful(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_waited_for_after_a_restart() {
-    let quick = |config: &mut nomadd_server::Config| {
+async fn a_node_is_marked_down_after_the_failover_ttl_following_a_restart() {
+    let short_failover = |config: &mut nomadd_server::Config| {
         config.heartbeats.failover_ttl = Duration::from_millis(500);
     };
-    let host = Host::start(quick).await;
+    let host = TestHost::start(short_failover).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let id = node.id;
     let directory = host.stop().await;
-    let host = Host::open(directory, quick).await;
-    host.until("the node is down", |state| (state.node(id)?.status == NodeStatus::Down).then_some(())).await;
+    let host = TestHost::open(directory, short_failover).await;
+    host.wait_until("the node is down", |state| (state.node(id)?.status == NodeStatus::Down).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_restores_jobs_and_open_evaluations() {
-    let host = Host::start(|_| ()).await;
+async fn a_snapshot_restores_jobs_and_blocked_evaluations() {
+    let host = TestHost::start(|_| ()).await;
     let caller = Caller::anonymous();
-    host.register(job("kept", |_| ())).await;
-    host.until("an evaluation is blocked", |state| {
+    host.register_job(job("kept", |_| ())).await;
+    host.wait_until("an evaluation is blocked", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
     let path = host.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
     // The queue is rebuilt at the end of a restore.
-    let blocked = async |wanted: usize| {
+    let wait_for_blocked_count = async |expected: usize| {
         let waiting = async {
-            while host.server.queue_stats().blocked.blocked != wanted {
+            while host.server.queue_stats().blocked.blocked != expected {
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             }
         };
         tokio::time::timeout(std::time::Duration::from_secs(60), waiting).await.unwrap();
     };
-    blocked(1).await;
-    for waits_for_it in [true, false] {
+    wait_for_blocked_count(1).await;
+    for is_awaited in [true, false] {
         let options = nomadd_server::jobs::StopOptions { purge: true, ..Default::default() };
         nomadd_server::jobs::deregister(&host.server, &caller, "default", "kept", options).await.unwrap();
-        host.until("the job is purged", |state| state.job("default", "kept").is_none().then_some(())).await;
-        blocked(0).await;
+        host.wait_until("the job is purged", |state| state.job("default", "kept").is_none().then_some(())).await;
+        wait_for_blocked_count(0).await;
         let snapshot = std::fs::File::open(&path).unwrap();
         let restoring = nomadd_server::operator::restore_snapshot(&host.server, &caller, snapshot);
-        if waits_for_it {
+        if is_awaited {
             restoring.await.unwrap();
         } else {
             // The caller is cancelled at once.
             drop(tokio::time::timeout(std::time::Duration::ZERO, restoring).await);
         }
-        host.until("the job is restored", |state| state.job("default", "kept").map(|_| ())).await;
-        blocked(1).await;
+        host.wait_until("the job is restored", |state| state.job("default", "kept").map(|_| ())).await;
+        wait_for_blocked_count(1).await;
     }
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    host.until("the allocation runs", |state| (running(state, "kept") == 1).then_some(())).await;
+    host.wait_until("the allocation runs", |state| (running_count(state, "kept") == 1).then_some(())).await;
     let error = nomadd_server::operator::restore_snapshot(&host.server, &caller, &b"not a snapshot at all"[..])
         .await
         .unwrap_err();
@@ -162,20 +163,20 @@ async fn a_snapshot_restores_jobs_and_open_evaluations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_evaluations_of_a_snapshot_are_queued_even_if_writes_fail_after_the_restore() {
+async fn restored_evaluations_are_queued_even_if_later_writes_fail() {
     let caller = Caller::anonymous();
-    let old = Host::start(|_| ()).await;
-    old.register(job("kept", |_| ())).await;
-    old.until("an evaluation is blocked", |state| {
+    let old = TestHost::start(|_| ()).await;
+    old.register_job(job("kept", |_| ())).await;
+    old.wait_until("an evaluation is blocked", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
     let path = old.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&old.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
     // This server cannot decrypt the other's root key, and has to commit a new one.
-    let host = Host::start(|_| ()).await;
-    host.until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
-    host.faults.free.store(0, Ordering::SeqCst);
+    let host = TestHost::start(|_| ()).await;
+    host.wait_until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
+    host.faults.free_bytes.store(0, Ordering::SeqCst);
     // The result of the free space check is cached briefly.
     while host.server.raft().propose(Command::Noop).await.is_ok() {}
     let snapshot = std::fs::File::open(&path).unwrap();

@@ -7,15 +7,15 @@ use nomadd_server::Caller;
 use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::operator::{self, MissingKeys};
 
-use crate::harness::Host;
+use crate::harness::TestHost;
 use crate::keyring::contains_bytes;
-use crate::variables::{put, value};
+use crate::variables::{put, read_value};
 
 pub const SECRET: &str = "correct-horse-battery-staple";
 
 /// A host with one variable, and its snapshot.
-pub async fn host_with_snapshot() -> (Host, PathBuf) {
-    let host = Host::start(|_| ()).await;
+pub async fn host_with_snapshot() -> (TestHost, PathBuf) {
+    let host = TestHost::start(|_| ()).await;
     put(&host, "db", SECRET).await;
     let path = host.directory().join("saved");
     operator::save_snapshot(&host.server, &Caller::anonymous(), File::create(&path).unwrap()).await.unwrap();
@@ -23,19 +23,19 @@ pub async fn host_with_snapshot() -> (Host, PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_is_in_no_file_in_the_clear_and_survives_a_restart() {
+async fn a_value_is_not_stored_in_plaintext_and_survives_a_restart() {
     let (host, _) = host_with_snapshot().await;
     put(&host, "findable-path", SECRET).await;
     let directory = host.stop().await;
     assert!(contains_bytes(directory.path(), b"findable-path") && !contains_bytes(directory.path(), SECRET.as_bytes()));
-    let host = Host::open(directory, |_| ()).await;
-    host.until("the variable is restored", |state| state.variable("default", "db").map(drop)).await;
-    assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
+    let host = TestHost::open(directory, |_| ()).await;
+    host.wait_until("the variable is restored", |state| state.variable("default", "db").map(drop)).await;
+    assert_eq!(read_value(&host, "db").unwrap().as_deref(), Some(SECRET));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_can_be_deleted_only_after_a_full_rotation_has_moved_its_data() {
-    let host = Host::start(|_| ()).await;
+async fn a_key_can_be_deleted_only_after_a_full_rotation_re_encrypts_its_data() {
+    let host = TestHost::start(|_| ()).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let written = put(&host, "db", SECRET).await;
     for number in 0..40 {
@@ -46,28 +46,28 @@ async fn a_key_can_be_deleted_only_after_a_full_rotation_has_moved_its_data() {
     keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
     assert!(keyring::delete(server, caller, old).await.unwrap_err().message.contains("still encrypts 41"));
     let (_, new) = keyring::rotate(server, caller, Rotation::Full).await.unwrap();
-    host.until("the rotation is complete", |state| {
+    host.wait_until("the rotation is complete", |state| {
         state.root_keys().all(|key| key.meta.state != "rekeying").then_some(())
     })
     .await;
     assert_eq!(server.state().root_keys_in_use(), [new.key_id].into());
     keyring::delete(server, caller, old).await.unwrap();
-    assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
+    assert_eq!(read_value(&host, "db").unwrap().as_deref(), Some(SECRET));
     assert_eq!(server.state().variable("default", "db").unwrap().meta, written.metadata());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_without_keys_is_refused_and_a_forced_one_is_readable_after_the_import() {
+async fn a_restore_without_keys_is_rejected_and_a_forced_one_is_readable_after_the_import() {
     let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
-    let new = Host::start(|_| ()).await;
+    let new = TestHost::start(|_| ()).await;
     put(&new, "own", "kept").await;
     let error = operator::restore_snapshot(&new.server, caller, File::open(&snapshot).unwrap()).await.unwrap_err();
     assert!(error.status == 400 && error.message.contains("keyring import"), "{error}");
-    assert_eq!(value(&new, "own").unwrap().as_deref(), Some("kept"));
+    assert_eq!(read_value(&new, "own").unwrap().as_deref(), Some("kept"));
     operator::restore_snapshot_with(&new.server, caller, File::open(&snapshot).unwrap(), MissingKeys::Force)
         .await
         .unwrap();
-    assert!(value(&new, "db").unwrap_err().message.contains("lacks root key"));
+    assert!(read_value(&new, "db").unwrap_err().message.contains("lacks root key"));
     assert!(keyring::export(&new.server, caller).unwrap_err().message.contains("incomplete"));
     put(&new, "later", "works").await;
 
@@ -78,5 +78,5 @@ async fn a_restore_without_keys_is_refused_and_a_forced_one_is_readable_after_th
         assert_eq!(keyring::import(&new.server, caller, damaged).await.unwrap_err().status, 400);
     }
     keyring::import(&new.server, caller, keys).await.unwrap();
-    assert_eq!(value(&new, "db").unwrap().as_deref(), Some(SECRET));
+    assert_eq!(read_value(&new, "db").unwrap().as_deref(), Some(SECRET));
 }

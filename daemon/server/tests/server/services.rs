@@ -9,15 +9,15 @@ use nomadd_server::watch::Subscription;
 use nomadd_server::{Caller, services};
 use nomadd_state::CommandSet;
 
-use crate::harness::{Behaviour, FakeNode, Host, job, running, update};
+use crate::harness::{Behaviour, FakeNode, TestHost, allocation_update, job, running_count};
 
 /// Runs a job, and reports one instance for its allocation.
-async fn report_instance(host: &Host) -> (AllocationId, NodeAllocationUpdateResponse) {
+async fn report_instance(host: &TestHost) -> (AllocationId, NodeAllocationUpdateResponse) {
     let node = FakeNode::start(host, 1, Behaviour::Run).await;
-    host.register(job("web", |_| ())).await;
+    host.register_job(job("web", |_| ())).await;
     let id = host
-        .until("the allocation runs", |state| {
-            state.allocations().next().filter(|_| running(state, "web") == 1).map(|found| found.id)
+        .wait_until("the allocation runs", |state| {
+            state.allocations().next().filter(|_| running_count(state, "web") == 1).map(|found| found.id)
         })
         .await;
     let instance = ServiceInstance {
@@ -27,14 +27,15 @@ async fn report_instance(host: &Host) -> (AllocationId, NodeAllocationUpdateResp
         port: 80,
         ..Default::default()
     };
-    let updates = vec![AllocationUpdate { services: Some(vec![instance]), ..update(id, ClientStatus::Running, None) }];
-    let request = NodeAllocationUpdateRequest { node_id: node.id, secret: node.secret, updates, number: 0 };
+    let updates =
+        vec![AllocationUpdate { services: Some(vec![instance]), ..allocation_update(id, ClientStatus::Running, None) }];
+    let request = NodeAllocationUpdateRequest { node_id: node.id, secret: node.secret, updates, sequence: 0 };
     (id, call(&*node.connection, Method::NodeUpdateAllocations, &request).await.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_subscriber_sees_an_instance_come_and_an_operator_delete_it() {
-    let host = Host::start(|_| ()).await;
+async fn a_subscriber_sees_an_instance_registered_and_deleted() {
+    let host = TestHost::start(|_| ()).await;
     let key = DataKey::NomadService { namespace: "default".into(), name: "web".into() };
     let mut subscription = Subscription::new(host.server.clone(), key);
     assert!(subscription.next().await.instances.is_empty());
@@ -50,8 +51,8 @@ async fn a_subscriber_sees_an_instance_come_and_an_operator_delete_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_are_deferred_while_the_cluster_uses_the_first_command_set() {
-    let first = |raft: &mut nomadd_raft::Config| raft.commands = CommandSet::FIRST;
-    let host = Host::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), first, |_| ()).await;
+    let use_first_command_set = |raft: &mut nomadd_raft::Config| raft.command_set = CommandSet::FIRST;
+    let host = TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), use_first_command_set, |_| ()).await;
     assert!(report_instance(&host).await.1.services_deferred);
     assert_eq!(host.server.state().service_count(), 0);
 }

@@ -9,27 +9,27 @@ use nomadd_model::{
 };
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Connection, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, NodeControlRequest,
-    NodeHeartbeatRequest, NodeHeartbeatResponse, NodeOrder, NodeRegisterRequest, NodeRegisterResponse, NodeSecret,
-    NodeVolumeResult, Updates, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, encode,
+    Acknowledged, Connection, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, NodeControlMessage,
+    NodeControlRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse,
+    NodeSecret, NodeVolumeResult, Updates, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, encode,
 };
 use nomadd_runtime::TaskKind;
 use nomadd_state::{Command, JobRegister, PlanResults};
 
-use crate::harness::{Host, node, update};
+use crate::harness::{TestHost, allocation_update, node};
 
 pub const PLUGIN: &str = "disks";
 pub const PASSWORD: &str = "storage-password";
 
 /// Whether the plugin's controller attaches volumes to nodes, and so can fence them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Attach {
-    Yes,
-    No,
+pub enum ControllerAttach {
+    Supported,
+    Unsupported,
 }
 
 #[derive(Clone)]
-pub struct StorageNode {
+pub struct FakeStorageNode {
     pub id: NodeId,
     secret: NodeSecret,
     connection: Arc<dyn Connection>,
@@ -39,7 +39,7 @@ pub struct StorageNode {
 }
 
 /// A volume in the format of Nomad 1.0 and older, with its modes at the top level.
-pub fn volume(id: &str) -> CSIVolume {
+pub fn csi_volume(id: &str) -> CSIVolume {
     CSIVolume {
         id: id.into(),
         plugin_id: PLUGIN.into(),
@@ -55,14 +55,14 @@ pub fn csi_request(source: &str) -> VolumeRequest {
     VolumeRequest { name: "data".into(), kind: "csi".into(), source: source.into(), ..VolumeRequest::default() }
 }
 
-impl StorageNode {
-    pub async fn start(host: &Host, number: u8, attach: Attach) -> Self {
+impl FakeStorageNode {
+    pub async fn start(host: &TestHost, number: u8, attach: ControllerAttach) -> Self {
         let mut node = node(number);
         let info =
             CSIInfo { plugin_id: PLUGIN.into(), healthy: true, requires_controller_plugin: true, ..CSIInfo::default() };
         let node_info = Some(CSINodeInfo { id: format!("host{number}"), ..CSINodeInfo::default() });
         let controller_info = Some(CSIControllerInfo {
-            supports_attach_detach: attach == Attach::Yes,
+            supports_attach_detach: attach == ControllerAttach::Supported,
             supports_create_delete: true,
             supports_expand: true,
             ..CSIControllerInfo::default()
@@ -73,17 +73,20 @@ impl StorageNode {
         let (id, secret, connection) = (node.id, NodeSecret([number; 16]), Arc::clone(&host.connection));
         let _: NodeRegisterResponse =
             call(&*connection, Method::NodeRegister, &NodeRegisterRequest { node, secret }).await.unwrap();
-        host.until("the node is registered", |state| state.node(id).map(drop)).await;
+        host.wait_until("the node is registered", |state| state.node(id).map(drop)).await;
         let request = encode(&NodeControlRequest { node_id: id, secret }).unwrap();
-        let orders = connection.subscribe(Method::NodeControl, request).await.unwrap();
-        let this = Self { id, secret, connection, operations: Arc::default(), failing: Arc::default() };
-        host.server.runtime().tasks.spawn(TaskKind::ClientStream, this.clone().serve_orders(orders));
-        this
+        let control_stream = connection.subscribe(Method::NodeControl, request).await.unwrap();
+        let storage_node = Self { id, secret, connection, operations: Arc::default(), failing: Arc::default() };
+        host.server
+            .runtime()
+            .tasks
+            .spawn(TaskKind::ClientStream, storage_node.clone().serve_operations(control_stream));
+        storage_node
     }
 
-    async fn serve_orders(self, mut orders: Updates) {
-        while let Some(order) = orders.next().await {
-            let NodeOrder::Volume { id, operation } = order.unwrap() else { continue };
+    async fn serve_operations(self, mut control_stream: Updates) {
+        while let Some(message) = control_stream.next().await {
+            let NodeControlMessage::Volume { id, operation } = message.unwrap() else { continue };
             let mut outcome = VolumeOutcome::default();
             let line = match *operation {
                 VolumeOperation::Validate { volume } => format!("validate {}", volume.secrets["password"]),
@@ -116,8 +119,13 @@ impl StorageNode {
             if error.is_none() {
                 self.operations.lock().unwrap().push(line);
             }
-            let result =
-                NodeVolumeResult { node_id: self.id, secret: self.secret, order: Bytes(id.to_vec()), outcome, error };
+            let result = NodeVolumeResult {
+                node_id: self.id,
+                secret: self.secret,
+                request_id: Bytes(id.to_vec()),
+                outcome,
+                error,
+            };
             let _: Acknowledged = call(&*self.connection, Method::NodeVolumeResult, &result).await.unwrap();
         }
     }
@@ -127,12 +135,12 @@ impl StorageNode {
         std::mem::take(&mut self.operations.lock().unwrap())
     }
 
-    pub fn fail(&self, failing: Option<(&'static str, bool)>) {
+    pub fn set_failure(&self, failing: Option<(&'static str, bool)>) {
         *self.failing.lock().unwrap() = failing;
     }
 
     /// Places the only allocation of a new job here, without a scheduler.
-    pub async fn place(&self, host: &Host, number: u8, request: VolumeRequest) -> AllocationId {
+    pub async fn place_allocation(&self, host: &TestHost, number: u8, request: VolumeRequest) -> AllocationId {
         let (job_id, id) = (format!("job{number}"), AllocationId([number; 16]));
         let (tasks, volumes) = (vec![Task { name: "t".into(), ..Task::default() }], [("data".into(), request)].into());
         let group = TaskGroup { name: "g".into(), count: 1, tasks, volumes, ..TaskGroup::default() };
@@ -169,18 +177,18 @@ impl StorageNode {
         let _: Acknowledged = call(&*self.connection, Method::VolumeRelease, &request).await.unwrap();
     }
 
-    pub async fn end(&self, id: AllocationId, status: ClientStatus) {
+    pub async fn report_status(&self, id: AllocationId, status: ClientStatus) {
         let request = NodeAllocationUpdateRequest {
             node_id: self.id,
             secret: self.secret,
-            updates: vec![update(id, status, None)],
-            number: 0,
+            updates: vec![allocation_update(id, status, None)],
+            sequence: 0,
         };
         let _: NodeAllocationUpdateResponse =
             call(&*self.connection, Method::NodeUpdateAllocations, &request).await.unwrap();
     }
 
-    pub async fn go_down(&self) {
+    pub async fn report_down(&self) {
         let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Down };
         let _: NodeHeartbeatResponse = call(&*self.connection, Method::NodeHeartbeat, &request).await.unwrap();
     }

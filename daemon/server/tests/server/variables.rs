@@ -4,98 +4,105 @@ use std::time::Duration;
 
 use nomadd_model::{DataKey, DataValue, MAX_VARIABLE_BYTES, Redacted, Variable, VariableLock};
 use nomadd_rpc::{Method, NodeSecret, NodeWatchRequest, encode};
-use nomadd_server::variables::{self, Written};
+use nomadd_server::variables::{self, WriteOutcome};
 use nomadd_server::{Caller, EndpointResult};
 
-use crate::harness::{Behaviour, FakeNode, Host};
+use crate::harness::{Behaviour, FakeNode, TestHost};
 
 pub fn variable(path: &str, value: &str) -> Variable {
     let items = Redacted([("key".to_owned(), value.to_owned())].into());
     Variable { namespace: "default".into(), path: path.into(), items, ..Variable::default() }
 }
 
-pub async fn put(host: &Host, path: &str, value: &str) -> Variable {
-    host.until("a root key exists", |state| state.root_keys().next().map(drop)).await;
-    expect_done(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
+pub async fn put(host: &TestHost, path: &str, value: &str) -> Variable {
+    host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
+    expect_applied(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
 }
 
-pub fn value(host: &Host, path: &str) -> EndpointResult<Option<String>> {
+pub fn read_value(host: &TestHost, path: &str) -> EndpointResult<Option<String>> {
     let found = variables::read(&host.server, &Caller::anonymous(), &host.server.state(), "default", path)?;
     Ok(found.map(|found| found.items["key"].clone()))
 }
 
-fn expect_done(written: EndpointResult<Written>) -> Variable {
-    match written.unwrap() {
-        Written::Done { variable, .. } => variable,
-        conflict @ Written::Conflict { .. } => unreachable!("{conflict:?}"),
+fn expect_applied(outcome: EndpointResult<WriteOutcome>) -> Variable {
+    match outcome.unwrap() {
+        WriteOutcome::Applied { variable, .. } => variable,
+        conflict @ WriteOutcome::Conflict { .. } => unreachable!("{conflict:?}"),
     }
 }
 
-fn is_conflict(written: EndpointResult<Written>) -> bool {
-    matches!(written.unwrap(), Written::Conflict { .. })
+fn is_conflict(outcome: EndpointResult<WriteOutcome>) -> bool {
+    matches!(outcome.unwrap(), WriteOutcome::Conflict { .. })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_write_of_a_new_cluster_can_be_a_variable() {
-    let host = Host::start(|_| ()).await;
-    expect_done(variables::put(&host.server, &Caller::anonymous(), variable("a", "1"), None).await);
-    assert_eq!(value(&host, "a").unwrap().as_deref(), Some("1"));
+    let host = TestHost::start(|_| ()).await;
+    expect_applied(variables::put(&host.server, &Caller::anonymous(), variable("a", "1"), None).await);
+    assert_eq!(read_value(&host, "a").unwrap().as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn check_and_set_answers_a_conflict_with_the_current_variable() {
-    let host = Host::start(|_| ()).await;
+async fn a_check_and_set_conflict_returns_the_current_variable() {
+    let host = TestHost::start(|_| ()).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let first = put(&host, "app/db", "one").await;
     let stale = variables::put(server, caller, variable("app/db", "two"), Some(0)).await.unwrap();
-    assert!(matches!(stale, Written::Conflict { current, .. } if current == first));
-    let second = expect_done(variables::put(server, caller, variable("app/db", "two"), Some(first.modify_index)).await);
+    assert!(matches!(stale, WriteOutcome::Conflict { current, .. } if current == first));
+    let second =
+        expect_applied(variables::put(server, caller, variable("app/db", "two"), Some(first.modify_index)).await);
     assert!(is_conflict(variables::delete(server, caller, "default", "app/db", Some(first.modify_index)).await));
-    assert_eq!(value(&host, "app/db").unwrap().as_deref(), Some("two"));
-    expect_done(variables::delete(server, caller, "default", "app/db", Some(second.modify_index)).await);
-    expect_done(variables::delete(server, caller, "default", "app/db", None).await);
-    assert_eq!(value(&host, "app/db").unwrap(), None);
+    assert_eq!(read_value(&host, "app/db").unwrap().as_deref(), Some("two"));
+    expect_applied(variables::delete(server, caller, "default", "app/db", Some(second.modify_index)).await);
+    expect_applied(variables::delete(server, caller, "default", "app/db", None).await);
+    assert_eq!(read_value(&host, "app/db").unwrap(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invalid_variables_are_refused_without_their_values() {
-    let host = Host::start(|_| ()).await;
+async fn invalid_variables_are_rejected_without_leaking_values() {
+    let host = TestHost::start(|_| ()).await;
     put(&host, "largest", &"s".repeat(MAX_VARIABLE_BYTES - 3)).await;
-    for (bad, text) in [
+    for (invalid, text) in [
         (variable("big", &"s".repeat(MAX_VARIABLE_BYTES)), "variables are limited to 64KiB"),
         (variable("a.b", "sssss"), "invalid path \"a.b\""),
         (Variable { items: Redacted::default(), ..variable("a", "") }, "empty variables are invalid"),
         (Variable { namespace: "nope".into(), ..variable("a", "sssss") }, "namespace \"nope\" does not exist"),
     ] {
-        let error = variables::put(&host.server, &Caller::anonymous(), bad, None).await.unwrap_err();
+        let error = variables::put(&host.server, &Caller::anonymous(), invalid, None).await.unwrap_err();
         assert!(error.status == 400 && error.message.starts_with(text) && !error.message.contains("sssss"), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_excludes_others_until_twice_its_ttl_and_its_delay_after_the_last_renewal() {
-    let host = Host::simulated().await;
+    let host = TestHost::simulated().await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     put(&host, "leader", "a").await;
     let lock = Some(VariableLock { ttl: "10s".into(), lock_delay: "5s".into(), id: String::new() });
     let request = Variable { lock, items: Redacted::default(), ..variable("leader", "") };
-    let locked = expect_done(variables::acquire_lock(server, caller, request.clone()).await);
+    let locked = expect_applied(variables::acquire_lock(server, caller, request.clone()).await);
     assert!(is_conflict(variables::put(server, caller, variable("leader", "b"), None).await));
     tokio::time::sleep(Duration::from_secs(15)).await;
-    expect_done(variables::renew_lock(server, caller, locked.clone()).await);
+    expect_applied(variables::renew_lock(server, caller, locked.clone()).await);
     tokio::time::sleep(Duration::from_secs(22)).await;
     assert!(is_conflict(variables::renew_lock(server, caller, locked.clone()).await), "the lock delay has started");
-    assert!(is_conflict(variables::acquire_lock(server, caller, request.clone()).await), "the lock delay has not elapsed");
-    host.until("the lock is released", |state| state.variable("default", "leader")?.meta.lock.is_none().then_some(())).await;
-    let next = expect_done(variables::acquire_lock(server, caller, request).await);
+    assert!(
+        is_conflict(variables::acquire_lock(server, caller, request.clone()).await),
+        "the lock delay has not elapsed"
+    );
+    host.wait_until("the lock is released", |state| {
+        state.variable("default", "leader")?.meta.lock.is_none().then_some(())
+    })
+    .await;
+    let next = expect_applied(variables::acquire_lock(server, caller, request).await);
     assert!(is_conflict(variables::release_lock(server, caller, locked).await), "the lock has a new holder");
-    assert_eq!(expect_done(variables::release_lock(server, caller, next).await).lock, None);
-    assert_eq!(value(&host, "leader").unwrap().as_deref(), Some("a"));
+    assert_eq!(expect_applied(variables::release_lock(server, caller, next).await).lock, None);
+    assert_eq!(read_value(&host, "leader").unwrap().as_deref(), Some("a"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_pushed_each_change_of_its_key_and_nothing_else() {
-    let host = Host::start(|_| ()).await;
+async fn a_node_receives_only_changes_of_its_watched_key() {
+    let host = TestHost::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let key = DataKey::Variable { namespace: "default".into(), path: "a".into() };
     let request = |secret| encode(&NodeWatchRequest { node_id: node.id, secret, key: key.clone() }).unwrap();
@@ -106,7 +113,7 @@ async fn a_node_is_pushed_each_change_of_its_key_and_nothing_else() {
     put(&host, "other", "x").await;
     let written = put(&host, "a", "1").await;
     assert_eq!(next().await.variable.as_ref(), Some(&written));
-    expect_done(variables::delete(&host.server, &Caller::anonymous(), "default", "a", None).await);
+    expect_applied(variables::delete(&host.server, &Caller::anonymous(), "default", "a", None).await);
     let deleted = next().await;
     assert!(deleted.variable.is_none() && deleted.index > written.modify_index);
 }

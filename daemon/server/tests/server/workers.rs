@@ -2,17 +2,18 @@
 
 use nomadd_model::{EvaluationId, EvaluationStatus};
 
-use crate::harness::{Host, job};
+use crate::harness::{TestHost, job};
 
-async fn wait_until_processed(host: &Host, id: EvaluationId) {
-    host.until("the evaluation is processed", |state| state.evaluation(id)?.status.is_terminal().then_some(())).await;
+async fn wait_until_processed(host: &TestHost, id: EvaluationId) {
+    host.wait_until("the evaluation is processed", |state| state.evaluation(id)?.status.is_terminal().then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_can_be_added_and_run_only_the_enabled_schedulers() {
-    let host = Host::start(|config| config.schedulers = 0).await;
-    let service = host.register(job("web", |_| ())).await.eval_id;
-    let batch = host.register(job("report", |job| job["Type"] = "batch".into())).await.eval_id;
+    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let service = host.register_job(job("web", |_| ())).await.eval_id;
+    let batch = host.register_job(job("report", |job| job["Type"] = "batch".into())).await.eval_id;
 
     host.server.set_worker_config(2, vec!["batch".to_owned(), "_core".to_owned()]).unwrap();
     wait_until_processed(&host, batch).await;

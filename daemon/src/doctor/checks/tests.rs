@@ -5,21 +5,29 @@ use super::*;
 /// The facts of a healthy host.
 fn healthy_host() -> Facts {
     Facts {
-        family: Family::Debian,
-        root: true,
+        family: DistroFamily::Debian,
+        is_root: true,
         kernel: "6.1.0-18-amd64".to_owned(),
-        overlay: true,
-        seccomp: true,
-        bridge: true,
+        has_overlay: true,
+        has_seccomp: true,
+        has_bridge: true,
         cgroups: Cgroups { version: 2, controllers: ["cpu", "memory", "pids", "io"].map(str::to_owned).into() },
         init: "systemd".to_owned(),
-        bus: Some(Ok(())),
-        firewall: Some(Ok("iptables v1.8.9 (nf_tables)".to_owned())),
-        synchronized: Some(true),
-        disks: [("/var/lib/nomadd".into(), Disk { free: 50 << 30, total: 100 << 30, inodes: 3, sync: Some(Ok(900)) })]
-            .into(),
-        ports: vec![Port { name: "http".to_owned(), address: "127.0.0.1:4646".to_owned(), holder: None }],
-        open_files: Limit { soft: 65_536, of_agent: true },
+        system_bus: Some(Ok(())),
+        iptables: Some(Ok("iptables v1.8.9 (nf_tables)".to_owned())),
+        clock_synchronized: Some(true),
+        disks: [(
+            "/var/lib/nomadd".into(),
+            Disk {
+                free_bytes: 50 << 30,
+                total_bytes: 100 << 30,
+                inodes_used_percent: 3,
+                sync_latency_micros: Some(Ok(900)),
+            },
+        )]
+        .into(),
+        ports: vec![Port { name: "http".to_owned(), address: "127.0.0.1:4646".to_owned(), owner: None }],
+        open_files: OpenFileLimit { soft: 65_536, is_agent_limit: true },
         configuration: Configuration::Valid { paths: vec!["/etc/nomad.d".into()], warnings: Vec::new() },
         ..Facts::default()
     }
@@ -30,12 +38,12 @@ fn failed_checks(change: impl FnOnce(&mut Facts)) -> (u8, String) {
     let mut facts = healthy_host();
     change(&mut facts);
     let findings = run_checks(&facts);
-    let bad = findings.iter().filter(|finding| finding.verdict != Verdict::Passed);
+    let failed = findings.iter().filter(|finding| finding.verdict != Severity::Passed);
     let line = |finding: &Finding| {
         let Finding { check, verdict, message, repair } = finding;
         format!("{verdict:?} {check}: {message} [{}]", repair.as_deref().unwrap_or_default())
     };
-    (exit_code(&findings), bad.map(line).collect::<Vec<_>>().join("\n"))
+    (exit_code(&findings), failed.map(line).collect::<Vec<_>>().join("\n"))
 }
 
 #[test]
@@ -52,41 +60,44 @@ fn each_problem_comes_with_a_repair() {
         (|facts| facts.cgroups = Cgroups::default(), "Problem cgroups: no cgroup hierarchy is mounted"),
         (|facts| facts.cgroups.controllers.retain(|name| name != "memory"), "version 2 without memory"),
         (
-            |facts| facts.bus = Some(Err("no such file".to_owned())),
+            |facts| facts.system_bus = Some(Err("no such file".to_owned())),
             "[apt-get install dbus && systemctl enable --now dbus.socket]",
         ),
         (|facts| facts.configuration = Configuration::Invalid("a.hcl:1:1: no\nb".to_owned()), "a.hcl:1:1: no; b"),
-        (|facts| facts.ahead_seconds = 7200, "7200 s in the future"),
+        (|facts| facts.future_mtime_seconds = 7200, "7200 s in the future"),
         (
-            |facts| facts.exposed = vec![("/etc/nomad.d/k.pem".into(), "a key".to_owned())],
+            |facts| facts.exposed_secrets = vec![("/etc/nomad.d/k.pem".into(), "a key".to_owned())],
             "[chmod o-rwx /etc/nomad.d/k.pem]",
         ),
         (
             |facts| facts.executor_search_paths = vec!["/usr/bin/nomadd-executor".into()],
             "Problem executor: the binary nomadd-executor is missing, so a client cannot start; searched /usr/bin/",
         ),
-        (|facts| facts.absent = vec![("host_volume \"data\"".to_owned(), "/srv/data".into())], "[mkdir -p /srv/data]"),
+        (
+            |facts| facts.missing_dirs = vec![("host_volume \"data\"".to_owned(), "/srv/data".into())],
+            "[mkdir -p /srv/data]",
+        ),
         (
             |facts| {
-                let text = "process 7 (nginx) listens on 0.0.0.0:4646".to_owned();
-                facts.ports[0].holder = Some(Holder { text, agent: Some(false) });
+                let description = "process 7 (nginx) listens on 0.0.0.0:4646".to_owned();
+                facts.ports[0].owner = Some(PortOwner { description, is_agent: Some(false) });
             },
             "Problem ports: http 127.0.0.1:4646 is in use: process 7 (nginx)",
         ),
         (
-            |facts| facts.disks.values_mut().for_each(|disk| disk.free = 1 << 20),
+            |facts| facts.disks.values_mut().for_each(|disk| disk.free_bytes = 1 << 20),
             "the agent rejects all writes [nomadctl operator api -X PUT /v1/client/gc",
         ),
         (
-            |facts| facts.disks.values_mut().for_each(|disk| disk.sync = Some(Ok(400_000))),
+            |facts| facts.disks.values_mut().for_each(|disk| disk.sync_latency_micros = Some(Ok(400_000))),
             "Problem fsync: a synced write to /var/lib/nomadd takes 400.0 ms",
         ),
     ];
     for (change, expected) in cases {
-        let (code, text) = failed_checks(change);
-        assert!(text.contains(expected), "{expected:?} is not in {text}");
-        assert_eq!(code, 1, "{text}");
-        assert!(!text.contains("[]"), "no repair: {text}");
+        let (code, description) = failed_checks(change);
+        assert!(description.contains(expected), "{expected:?} is not in {description}");
+        assert_eq!(code, 1, "{description}");
+        assert!(!description.contains("[]"), "no repair: {description}");
     }
 }
 
@@ -97,21 +108,21 @@ fn missing_optional_features_are_advice() {
         (|facts| facts.kernel = "5.10.0-28-amd64".to_owned(), "need 5.12 or later"),
         (|facts| facts.missing_plugins = vec!["portmap".to_owned()], "[apt-get install containernetworking-plugins]"),
         (
-            |facts| (facts.family, facts.missing_plugins) = (Family::Rpm, vec!["portmap".to_owned()]),
+            |facts| (facts.family, facts.missing_plugins) = (DistroFamily::Rpm, vec!["portmap".to_owned()]),
             "[dnf install containernetworking-plugins]",
         ),
-        (|facts| facts.firewall = None, "[apt-get install iptables]"),
-        (|facts| facts.firewall = Some(Err("no table".to_owned())), "iptables does not work (no table)"),
-        (|facts| facts.bridge = false, "modprobe bridge"),
-        (|facts| facts.overlay = false, "modprobe overlay"),
-        (|facts| facts.seccomp = false, "CONFIG_SECCOMP_FILTER=y"),
+        (|facts| facts.iptables = None, "[apt-get install iptables]"),
+        (|facts| facts.iptables = Some(Err("no table".to_owned())), "iptables does not work (no table)"),
+        (|facts| facts.has_bridge = false, "modprobe bridge"),
+        (|facts| facts.has_overlay = false, "modprobe overlay"),
+        (|facts| facts.has_seccomp = false, "CONFIG_SECCOMP_FILTER=y"),
         (|facts| facts.cgroups.version = 1, "Advice cgroups: version 1"),
-        (|facts| facts.synchronized = Some(false), "timedatectl set-ntp true"),
-        (|facts| facts.synchronized = None, "cannot determine whether"),
+        (|facts| facts.clock_synchronized = Some(false), "timedatectl set-ntp true"),
+        (|facts| facts.clock_synchronized = None, "cannot determine whether"),
         (|facts| facts.open_files.soft = 1024, "may open only 1024 files"),
         (|facts| facts.configuration = Configuration::None, "none was found"),
-        (|facts| facts.disks.values_mut().for_each(|disk| disk.sync = Some(Ok(30_000))), "Advice fsync"),
-        (|facts| facts.disks.values_mut().for_each(|disk| disk.inodes = 97), "97 % of its inodes"),
+        (|facts| facts.disks.values_mut().for_each(|disk| disk.sync_latency_micros = Some(Ok(30_000))), "Advice fsync"),
+        (|facts| facts.disks.values_mut().for_each(|disk| disk.inodes_used_percent = 97), "97 % of its inodes"),
     ];
     for (change, expected) in cases {
         let (code, text) = failed_checks(change);
@@ -125,10 +136,10 @@ fn incomplete_checks_are_unknown_and_not_problems() {
     let unreadable =
         failed_checks(|facts| facts.configuration = Configuration::Unreadable("permission denied".to_owned()));
     assert_eq!(unreadable.0, 2);
-    let absent = failed_checks(|facts| facts.configuration = Configuration::Absent("/nowhere".into()));
+    let absent = failed_checks(|facts| facts.configuration = Configuration::NotFound("/nowhere".into()));
     assert_eq!(absent, (2, "Unknown configuration: /nowhere does not exist [check the path]".to_owned()));
     let firewall =
-        failed_checks(|facts| (facts.root, facts.firewall) = (false, Some(Err("permission denied".to_owned()))));
+        failed_checks(|facts| (facts.is_root, facts.iptables) = (false, Some(Err("permission denied".to_owned()))));
     let (code, text) = firewall;
     assert!(
         code == 2 && text.starts_with("Advice user: not root: an agent of this user runs raw_exec tasks"),
@@ -136,12 +147,13 @@ fn incomplete_checks_are_unknown_and_not_problems() {
     );
     assert!(text.ends_with("\nUnknown iptables: only root can list the rules [run the doctor as root]"), "{text}");
     let port = failed_checks(|facts| {
-        facts.root = false;
-        facts.ports[0].holder = Some(Holder { text: "another program listens".to_owned(), agent: None });
+        facts.is_root = false;
+        facts.ports[0].owner = Some(PortOwner { description: "another program listens".to_owned(), is_agent: None });
     });
     assert!(port.0 == 2 && port.1.contains("only root can see which [run the doctor as root]"), "{port:?}");
-    let sync =
-        failed_checks(|facts| facts.disks.values_mut().for_each(|disk| disk.sync = Some(Err("read-only".to_owned()))));
+    let sync = failed_checks(|facts| {
+        facts.disks.values_mut().for_each(|disk| disk.sync_latency_micros = Some(Err("read-only".to_owned())))
+    });
     assert_eq!(sync.0, 2);
     let both = failed_checks(|facts| {
         facts.kernel = "3.10.0".to_owned();
@@ -162,15 +174,15 @@ fn the_secrets_check_needs_a_valid_configuration() {
 
 #[test]
 fn ports_held_by_the_agent_pass() {
-    let text = "process 9 (nomadd) listens on 127.0.0.1:4646".to_owned();
+    let description = "process 9 (nomadd) listens on 127.0.0.1:4646".to_owned();
     assert_eq!(
-        failed_checks(|facts| facts.ports[0].holder = Some(Holder { text, agent: Some(true) })),
+        failed_checks(|facts| facts.ports[0].owner = Some(PortOwner { description, is_agent: Some(true) })),
         (0, String::new())
     );
 }
 
 #[test]
-fn firewalld_missing_modules_and_an_open_api_are_named_with_their_repair() {
+fn reports_firewalld_missing_modules_and_an_open_api_with_repairs() {
     use crate::doctor::facts::Firewalld;
     let firewalld = |zone: Option<&str>| {
         failed_checks(|facts| {
@@ -181,15 +193,16 @@ fn firewalld_missing_modules_and_an_open_api_are_named_with_their_repair() {
     let repair = "[firewall-cmd --permanent --zone=trusted --change-interface=br9 && firewall-cmd --reload]";
     assert!(firewalld(None).ends_with(repair) && firewalld(Some("public")).ends_with(repair), "{}", firewalld(None));
     assert_eq!(firewalld(Some("trusted")), "");
-    let (code, modules) =
-        failed_checks(|facts| (facts.family, facts.missing_modules) = (Family::Rpm, vec!["xt_comment", "xt_addrtype"]));
+    let (code, modules) = failed_checks(|facts| {
+        (facts.family, facts.missing_modules) = (DistroFamily::Rpm, vec!["xt_comment", "xt_addrtype"])
+    });
     assert_eq!(code, 0);
     assert!(
         modules.ends_with("[dnf install kernel-modules-extra-$(uname -r) && modprobe -a xt_comment xt_addrtype]"),
         "{modules}"
     );
     assert!(failed_checks(|facts| facts.lacks_nft = true).1.ends_with("[apt-get install nftables]"));
-    let open = failed_checks(|facts| facts.open_api = vec!["0.0.0.0:4646".to_owned()]).1;
+    let open = failed_checks(|facts| facts.unprotected_api_addresses = vec!["0.0.0.0:4646".to_owned()]).1;
     assert!(
         open.starts_with("Advice api: ") && open.contains("0.0.0.0:4646") && open.contains("acl bootstrap"),
         "{open}"

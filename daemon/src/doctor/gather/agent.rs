@@ -10,10 +10,10 @@ use nomadd_config::Config;
 use nomadd_network::ports::{Listeners, Protocol};
 
 use crate::data_dir::DataDirs;
-use crate::doctor::facts::{Holder, Limit, Port};
+use crate::doctor::facts::{OpenFileLimit, Port, PortOwner};
 
 /// The agent's process name.
-const AGENT: &str = "nomadd";
+const AGENT_PROCESS_NAME: &str = "nomadd";
 
 /// The agent's ports, and its PID if it is running.
 pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
@@ -21,12 +21,15 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     let mut check = |name: &str, addresses: &[SocketAddr], protocols: &[Protocol]| -> Vec<Port> {
         let listeners = Listeners::read(protocols);
         let probe_port = |address: &SocketAddr| {
-            let holder = listeners.holder(address.ip(), address.port()).map(|holder| {
-                let agent_process = holder.process.as_ref().filter(|(_, program)| program == AGENT);
+            let owner = listeners.find_owner(address.ip(), address.port()).map(|owner| {
+                let agent_process = owner.process.as_ref().filter(|(_, program)| program == AGENT_PROCESS_NAME);
                 pid = pid.or(agent_process.map(|(id, _)| *id));
-                Holder { text: holder.to_string(), agent: holder.process.as_ref().map(|_| agent_process.is_some()) }
+                PortOwner {
+                    description: owner.to_string(),
+                    is_agent: owner.process.as_ref().map(|_| agent_process.is_some()),
+                }
             });
-            Port { name: name.to_owned(), address: address.to_string(), holder }
+            Port { name: name.to_owned(), address: address.to_string(), owner }
         };
         addresses.iter().map(probe_port).collect()
     };
@@ -41,12 +44,13 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
 /// The paths searched for the executor, if it was not found.
 pub fn executor_search_paths() -> Vec<PathBuf> {
     let configured = std::env::var_os("NOMADD_EXECUTOR").map(PathBuf::from);
-    nomadd_runtime::program::find("nomadd-executor", configured).err().unwrap_or_default()
+    nomadd_runtime::helper_binary::find("nomadd-executor", configured).err().unwrap_or_default()
 }
 
 /// A message for each missing container or artifact helper binary.
 pub fn missing_helpers() -> Vec<String> {
-    let find = |name, variable| nomadd_runtime::program::find(name, std::env::var_os(variable).map(PathBuf::from));
+    let find =
+        |name, variable| nomadd_runtime::helper_binary::find(name, std::env::var_os(variable).map(PathBuf::from));
     // The launcher is in the executor's directory. A missing executor is reported separately.
     let executor = find("nomadd-executor", "NOMADD_EXECUTOR").ok();
     let launcher = executor.and_then(|executor| nomadd_supervisor::launcher_program(&executor).err());
@@ -55,25 +59,25 @@ pub fn missing_helpers() -> Vec<String> {
     let helpers = [("nomadd-launcher", launcher), ("nomadd-image", image)];
     helpers
         .into_iter()
-        .filter_map(|(name, search_paths)| Some(nomadd_runtime::program::missing(name, &search_paths?)))
+        .filter_map(|(name, search_paths)| Some(nomadd_runtime::helper_binary::not_found_message(name, &search_paths?)))
         .collect()
 }
 
 /// The non-loopback addresses at which the API requires neither a token nor a client certificate.
-pub fn open_api(config: &Config) -> Vec<String> {
-    let is_guarded = config.acl.enabled || (config.tls.http && config.tls.verify_https_client);
-    let open = config.http.iter().filter(|address| !is_guarded && !address.ip().to_canonical().is_loopback());
-    open.map(ToString::to_string).collect()
+pub fn unprotected_api_addresses(config: &Config) -> Vec<String> {
+    let is_protected = config.acl.enabled || (config.tls.http && config.tls.verify_https_client);
+    let unprotected = config.http.iter().filter(|address| !is_protected && !address.ip().to_canonical().is_loopback());
+    unprotected.map(ToString::to_string).collect()
 }
 
 /// The open file limit of a process, or of this process if `pid` is `None`.
-pub fn open_files(pid: Option<u32>) -> Limit {
+pub fn open_file_limit(pid: Option<u32>) -> OpenFileLimit {
     let process = pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
     let text = fs::read_to_string(format!("/proc/{process}/limits")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap_or_default();
     let soft = line.split_ascii_whitespace().next().unwrap_or_default();
     let soft = if soft == "unlimited" { u64::MAX } else { soft.parse().unwrap_or(0) };
-    Limit { soft, of_agent: pid.is_some() && soft > 0 }
+    OpenFileLimit { soft, is_agent_limit: pid.is_some() && soft > 0 }
 }
 
 /// The directories that the agent writes to.
@@ -89,12 +93,12 @@ pub fn dirs(config: &Config) -> BTreeSet<PathBuf> {
 
 /// The directories that only the agent writes to. Files of tasks, images and mounts can have any timestamps.
 pub fn state_dirs(config: &Config) -> [PathBuf; 2] {
-    let dirs = DataDirs::below(config.data_dir.as_deref().unwrap_or(Path::new("/")), config);
+    let dirs = DataDirs::with_root(config.data_dir.as_deref().unwrap_or(Path::new("/")), config);
     [dirs.server, dirs.state.join("allocations")]
 }
 
 /// Files with secrets that every user may read.
-pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
+pub fn exposed_secrets(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
     let mut exposed = Vec::new();
     let is_world_readable = |path: &Path| {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
@@ -113,14 +117,14 @@ pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
         let sources = nomadd_config::read(files).unwrap_or_default();
         // Search the text, because the configuration does not record which file set a key.
         let with_key = sources.iter().filter(|source| source.text.contains(&config.server.encrypt.0));
-        let open = with_key.map(|source| PathBuf::from(&source.name)).filter(|path| is_world_readable(path));
-        exposed.extend(open.map(|path| (path, "the gossip key (server.encrypt)".to_owned())));
+        let readable = with_key.map(|source| PathBuf::from(&source.name)).filter(|path| is_world_readable(path));
+        exposed.extend(readable.map(|path| (path, "the gossip key (server.encrypt)".to_owned())));
     }
     exposed
 }
 
 /// Configured directories that do not exist.
-pub fn absent(config: &Config) -> Vec<(String, PathBuf)> {
+pub fn missing_dirs(config: &Config) -> Vec<(String, PathBuf)> {
     let volumes = config.client.host_volumes.iter().filter(|_| config.client.enabled);
     let missing = volumes.filter(|(_, volume)| !volume.path.exists());
     missing.map(|(name, volume)| (format!("host_volume {name:?}"), volume.path.clone())).collect()
@@ -133,17 +137,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_api_is_open_beyond_loopback_unless_acls_or_client_certificates_guard_it() {
+    fn non_loopback_api_is_unprotected_without_acls_or_client_certificates() {
         let flags = ["data_dir = \"/data\"\nbind_addr = \"127.0.0.1\"\nclient {\n  enabled = true\n}\n".to_owned()];
         let mut config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
-        assert!(open_api(&config).is_empty());
+        assert!(unprotected_api_addresses(&config).is_empty());
         config.http.push("0.0.0.0:4646".parse().unwrap());
         config.tls.http = true;
-        assert_eq!(open_api(&config), ["0.0.0.0:4646"], "TLS alone admits everyone");
+        assert_eq!(unprotected_api_addresses(&config), ["0.0.0.0:4646"], "TLS alone admits everyone");
         config.tls.verify_https_client = true;
-        assert!(open_api(&config).is_empty());
+        assert!(unprotected_api_addresses(&config).is_empty());
         (config.tls.http, config.acl.enabled) = (false, true);
-        assert!(open_api(&config).is_empty());
+        assert!(unprotected_api_addresses(&config).is_empty());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime};
 use crate::doctor::facts::Disk;
 
 /// The number of writes to time. The median is reported.
-const WRITES: usize = 9;
+const TIMED_WRITES: usize = 9;
 /// The maximum number of files whose timestamps are checked, per directory.
 const MAX_FILES: usize = 10_000;
 
@@ -18,10 +18,10 @@ pub fn inspect(directory: &Path) -> Disk {
     let Ok(stats) = rustix::fs::statvfs(&existing_dir) else { return Disk::default() };
     let used = stats.f_files.saturating_sub(stats.f_favail);
     Disk {
-        free: stats.f_bavail.saturating_mul(stats.f_frsize),
-        total: stats.f_blocks.saturating_mul(stats.f_frsize),
-        inodes: (used * 100).checked_div(stats.f_files).unwrap_or(0),
-        sync: Some(sync_latency(&existing_dir).map_err(|error| error.to_string())),
+        free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+        total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
+        inodes_used_percent: (used * 100).checked_div(stats.f_files).unwrap_or(0),
+        sync_latency_micros: Some(sync_latency(&existing_dir).map_err(|error| error.to_string())),
     }
 }
 
@@ -33,22 +33,22 @@ fn existing_ancestor(directory: &Path) -> PathBuf {
 /// The median latency of a synced write like that of a Raft log entry, in microseconds.
 fn sync_latency(directory: &Path) -> io::Result<u64> {
     let path = directory.join(format!(".nomadd-doctor-{}", std::process::id()));
-    let timed = time_synced_writes(&path);
+    let latency = time_synced_writes(&path);
     drop(fs::remove_file(&path));
-    timed
+    latency
 }
 
 fn time_synced_writes(path: &Path) -> io::Result<u64> {
     let mut file = File::options().write(true).create_new(true).open(path)?;
-    let mut latencies = Vec::with_capacity(WRITES);
-    for _ in 0..WRITES {
+    let mut latencies = Vec::with_capacity(TIMED_WRITES);
+    for _ in 0..TIMED_WRITES {
         let start = Instant::now();
         file.write_all(&[0; 4096])?;
         file.sync_data()?;
         latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX));
     }
     latencies.sort_unstable();
-    Ok(latencies.get(WRITES / 2).copied().unwrap_or_default())
+    Ok(latencies.get(TIMED_WRITES / 2).copied().unwrap_or_default())
 }
 
 /// How many seconds the newest file in a directory is in the future; 0 if none is.
@@ -66,8 +66,8 @@ pub fn seconds_in_future(directory: &Path) -> i64 {
             let Ok(metadata) = entry.metadata() else { continue };
             if metadata.is_dir() {
                 pending.push(entry.path());
-            } else if let Some(lead) = metadata.modified().ok().and_then(|time| time.duration_since(now).ok()) {
-                max_seconds = max_seconds.max(i64::try_from(lead.as_secs()).unwrap_or(i64::MAX));
+            } else if let Some(ahead_by) = metadata.modified().ok().and_then(|time| time.duration_since(now).ok()) {
+                max_seconds = max_seconds.max(i64::try_from(ahead_by.as_secs()).unwrap_or(i64::MAX));
             }
         }
     }
@@ -81,10 +81,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timing_a_disk_leaves_no_file_and_future_timestamps_are_found() {
+    fn inspect_leaves_no_file_and_future_timestamps_are_detected() {
         let directory = tempfile::tempdir().unwrap();
         let disk = inspect(&directory.path().join("not/there/yet"));
-        assert!(disk.total > 0 && disk.free <= disk.total && disk.sync.unwrap().is_ok());
+        assert!(
+            disk.total_bytes > 0 && disk.free_bytes <= disk.total_bytes && disk.sync_latency_micros.unwrap().is_ok()
+        );
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
         assert_eq!(seconds_in_future(directory.path()), 0);
         let file = File::create(directory.path().join("log")).unwrap();

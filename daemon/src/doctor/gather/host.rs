@@ -9,52 +9,52 @@ use std::time::{Duration, Instant};
 
 use nomadd_model::BRIDGE_PLUGINS;
 
-use crate::doctor::facts::{Cgroups, Family};
+use crate::doctor::facts::{Cgroups, DistroFamily};
 
 /// The timeout for an external command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum output read from an external command, in bytes.
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
-fn read(path: &str) -> String {
+fn read_trimmed(path: &str) -> String {
     fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
 /// The distribution family, from `/etc/os-release`.
-pub fn family() -> Family {
-    let text = read("/etc/os-release");
+pub fn distro_family() -> DistroFamily {
+    let text = read_trimmed("/etc/os-release");
     let value_of = |key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         line.trim_matches('"').to_owned()
     };
     let names = format!("{} {}", value_of("ID="), value_of("ID_LIKE="));
-    let any = |known: &[&str]| names.split_ascii_whitespace().any(|name| known.contains(&name));
-    if any(&["debian", "ubuntu"]) {
-        Family::Debian
-    } else if any(&["fedora", "rhel", "centos", "suse", "opensuse"]) {
-        Family::Rpm
+    let matches_any = |candidates: &[&str]| names.split_ascii_whitespace().any(|name| candidates.contains(&name));
+    if matches_any(&["debian", "ubuntu"]) {
+        DistroFamily::Debian
+    } else if matches_any(&["fedora", "rhel", "centos", "suse", "opensuse"]) {
+        DistroFamily::Rpm
     } else {
-        Family::Other
+        DistroFamily::Other
     }
 }
 
 /// The kernel's release.
-pub fn kernel() -> String {
-    read("/proc/sys/kernel/osrelease")
+pub fn kernel_release() -> String {
+    read_trimmed("/proc/sys/kernel/osrelease")
 }
 
 /// Whether overlayfs is available or can be loaded.
 pub fn has_overlay() -> bool {
-    let known = read("/proc/filesystems").lines().any(|line| line.ends_with("\toverlay"));
-    let release = kernel();
-    let loadable = |file: &str| read(&format!("/lib/modules/{release}/{file}")).contains("/overlay.ko");
-    known || loadable("modules.builtin") || loadable("modules.dep")
+    let is_registered = read_trimmed("/proc/filesystems").lines().any(|line| line.ends_with("\toverlay"));
+    let release = kernel_release();
+    let loadable = |file: &str| read_trimmed(&format!("/lib/modules/{release}/{file}")).contains("/overlay.ko");
+    is_registered || loadable("modules.builtin") || loadable("modules.dep")
 }
 
 /// The cgroup setup, as the agent would use it.
 pub fn cgroups() -> Cgroups {
     let words = |text: String| text.split_ascii_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    let unified = words(read("/sys/fs/cgroup/cgroup.controllers"));
+    let unified = words(read_trimmed("/sys/fs/cgroup/cgroup.controllers"));
     if unified.iter().any(|name| name == "memory" || name == "cpu") {
         return Cgroups { version: 2, controllers: unified };
     }
@@ -67,8 +67,8 @@ pub fn cgroups() -> Cgroups {
 }
 
 /// The name of process 1.
-pub fn init() -> String {
-    match read("/proc/1/comm") {
+pub fn init_process_name() -> String {
+    match read_trimmed("/proc/1/comm") {
         name if Path::new("/run/systemd/system").is_dir() && name == "systemd" => name,
         name if name == "systemd" => "systemd, which did not boot this host".to_owned(),
         name => name,
@@ -76,7 +76,7 @@ pub fn init() -> String {
 }
 
 /// Whether the system bus responds, on a host that runs systemd.
-pub fn bus() -> Option<Result<(), String>> {
+pub fn probe_system_bus() -> Option<Result<(), String>> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
     }
@@ -90,14 +90,18 @@ pub fn missing_plugins(dirs: &[PathBuf]) -> Vec<String> {
 }
 
 /// The iptables version, if iptables can list its rules.
-pub fn firewall() -> Option<Result<String, String>> {
-    let program = nomadd_network::rules::find("iptables").ok()?;
-    let listed = run_command(Command::new(&program).args(["-w", "5", "-t", "nat", "-S", "POSTROUTING"]));
-    Some(listed.and_then(|_| run_command(Command::new(&program).arg("--version"))).map(|text| text.trim().to_owned()))
+pub fn iptables_version() -> Option<Result<String, String>> {
+    let program = nomadd_network::rules::find_tool("iptables").ok()?;
+    let list_result = run_command(Command::new(&program).args(["-w", "5", "-t", "nat", "-S", "POSTROUTING"]));
+    Some(
+        list_result
+            .and_then(|_| run_command(Command::new(&program).arg("--version")))
+            .map(|text| text.trim().to_owned()),
+    )
 }
 
 /// Whether the clock is synchronized (NTP); `None` if unknown.
-pub fn synchronized() -> Option<bool> {
+pub fn is_clock_synchronized() -> Option<bool> {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return Some(true);
     }
@@ -140,11 +144,11 @@ pub fn run_command(command: &mut Command) -> Result<String, String> {
         }
         String::from_utf8_lossy(&text).into_owned()
     };
-    let out = text(child.stdout.as_mut().map(|stream| stream as &mut dyn std::io::Read));
-    let err = text(child.stderr.as_mut().map(|stream| stream as &mut dyn std::io::Read));
+    let stdout = text(child.stdout.as_mut().map(|stream| stream as &mut dyn std::io::Read));
+    let stderr = text(child.stderr.as_mut().map(|stream| stream as &mut dyn std::io::Read));
     if status.success() {
-        Ok(out)
+        Ok(stdout)
     } else {
-        Err(err.trim().lines().next().unwrap_or("it failed without an error message").to_owned())
+        Err(stderr.trim().lines().next().unwrap_or("it failed without an error message").to_owned())
     }
 }

@@ -18,18 +18,18 @@ const MODULES: [(&str, &str); 7] = [
 
 /// The modules that iptables cannot load. Checking for a rule (`-C`) makes it load them without changing any rule.
 pub fn missing_modules() -> Vec<&'static str> {
-    let program = nomadd_network::rules::find("iptables").ok().filter(|_| rustix::process::geteuid().is_root());
+    let program = nomadd_network::rules::find_tool("iptables").ok().filter(|_| rustix::process::geteuid().is_root());
     let Some(program) = program else { return Vec::new() };
     let is_missing = |rule: &str| {
         let mut command = Command::new(&program);
         command.args(["-w", "5", "-t", "nat", "-C", "POSTROUTING"]).args(rule.split(' '));
-        run_command(&mut command).is_err_and(|message| names_missing_module(&message))
+        run_command(&mut command).is_err_and(|message| is_missing_module_error(&message))
     };
     MODULES.into_iter().filter(|(_, rule)| is_missing(rule)).map(|(module, _)| module).collect()
 }
 
 /// Distinguishes a missing module from the usual error that the rule does not exist.
-fn names_missing_module(message: &str) -> bool {
+fn is_missing_module_error(message: &str) -> bool {
     message.contains("missing kernel module") || message.contains("Couldn't load")
 }
 
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_that_is_not_there_is_no_missing_module() {
-        assert!(names_missing_module("Warning: Extension comment revision 0 not supported, missing kernel module?"));
-        assert!(names_missing_module(
+    fn a_nonexistent_rule_is_not_a_missing_module() {
+        assert!(is_missing_module_error("Warning: Extension comment revision 0 not supported, missing kernel module?"));
+        assert!(is_missing_module_error(
             "iptables v1.8.9 (legacy): Couldn't load match `addrtype':No such file or directory"
         ));
-        assert!(!names_missing_module("iptables: Bad rule (does a matching rule exist in that chain?)."));
+        assert!(!is_missing_module_error("iptables: Bad rule (does a matching rule exist in that chain?)."));
     }
 }

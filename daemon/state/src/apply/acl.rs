@@ -30,7 +30,7 @@ impl Applier<'_> {
         for method in auth_methods {
             let create_index = self.state.acl_auth_method(&method.name).map_or(modify_index, |old| old.create_index);
             let method = AclAuthMethod { create_index, modify_index, ..method };
-            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodUpserted, public_method(&method));
+            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodUpserted, redacted_auth_method(&method));
             self.state.acl.auth_methods.insert(method.name.clone(), Arc::new(method));
         }
         for rule in binding_rules {
@@ -42,7 +42,7 @@ impl Applier<'_> {
         for mut token in one_time_tokens {
             (token.create_index, token.modify_index) = (modify_index, modify_index);
             self.state.acl.insert_one_time_token(token);
-            self.table(Table::OneTimeTokens);
+            self.mark_table_changed(Table::OneTimeTokens);
         }
         self.ok()
     }
@@ -59,11 +59,11 @@ impl Applier<'_> {
         }
         for accessor in &tokens {
             let Some(token) = self.state.acl.remove_token(accessor) else { continue };
-            self.acl_changed(Table::AclTokens, EventKind::AclTokenDeleted, public_token(&token));
+            self.acl_changed(Table::AclTokens, EventKind::AclTokenDeleted, redacted_token(&token));
         }
         for name in &auth_methods {
             let Some(method) = self.state.acl.auth_methods.remove(name) else { continue };
-            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodDeleted, public_method(&method));
+            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodDeleted, redacted_auth_method(&method));
             let rules = self.state.acl_binding_rules().filter(|rule| rule.auth_method == *name);
             binding_rules.extend(rules.map(|rule| rule.id));
         }
@@ -73,7 +73,7 @@ impl Applier<'_> {
         }
         for secret in &one_time_tokens {
             if self.state.acl.one_time_tokens.remove(secret.0.as_str()).is_some() {
-                self.table(Table::OneTimeTokens);
+                self.mark_table_changed(Table::OneTimeTokens);
             }
         }
         self.ok()
@@ -87,7 +87,7 @@ impl Applier<'_> {
                 0 => format!("ACL bootstrap already done (reset index: {bootstrap_index})"),
                 _ => format!("Invalid bootstrap reset index (specified {reset_index}, reset index: {bootstrap_index})"),
             };
-            return Response::Refused(Refused::State(reason.into()));
+            return Response::Refused(Refused::InvalidState(reason.into()));
         }
         self.put_token(token);
         self.state.acl.bootstrap_index = self.index;
@@ -97,21 +97,21 @@ impl Applier<'_> {
     fn put_token(&mut self, token: AclToken) {
         let create_index = self.state.acl_token(&token.accessor_id).map_or(self.index, |old| old.create_index);
         let token = AclToken { create_index, modify_index: self.index, ..token };
-        self.acl_changed(Table::AclTokens, EventKind::AclTokenUpserted, public_token(&token));
+        self.acl_changed(Table::AclTokens, EventKind::AclTokenUpserted, redacted_token(&token));
         self.state.acl.insert_token(token);
     }
 
     fn acl_changed(&mut self, table: Table, kind: EventKind, object: AclObject) {
-        self.table(table);
-        self.event_with(kind, Subject::Acl(object.topic(), object.key()), Payload::Acl(object));
+        self.mark_table_changed(table);
+        self.emit_event_with_payload(kind, Subject::Acl(object.topic(), object.key()), Payload::Acl(object));
     }
 }
 
-fn public_token(token: &AclToken) -> AclObject {
+fn redacted_token(token: &AclToken) -> AclObject {
     AclObject::Token(Arc::new(AclToken { secret_id: Redacted::default(), ..token.clone() }))
 }
 
 /// Drops the configuration, which holds client secrets and private keys.
-fn public_method(method: &AclAuthMethod) -> AclObject {
+fn redacted_auth_method(method: &AclAuthMethod) -> AclObject {
     AclObject::AuthMethod(Arc::new(AclAuthMethod { config: None, ..method.clone() }))
 }

@@ -21,7 +21,7 @@ pub(crate) fn is_live(allocation: &Allocation) -> bool {
 
 impl Applier<'_> {
     /// Modifies an allocation, and returns whether it exists. `new_footprint` is its footprint, if the caller knows it.
-    pub(crate) fn change_allocation(
+    pub(crate) fn update_allocation(
         &mut self,
         id: AllocationId,
         new_footprint: Option<&Footprint>,
@@ -44,22 +44,22 @@ impl Applier<'_> {
         let (id, node) = (new.id, new.node_id);
         let key = JobKey::new(&new.namespace, &new.job_id);
         if old.as_ref().is_none_or(|old| old.alloc_modify_index != new.alloc_modify_index) {
-            self.assign(node, id);
+            self.notify_node(node, id);
         }
         if new.client_status.is_terminal() {
             self.drop_services(id);
         }
-        self.put_usage(old.as_deref(), &new, new_footprint);
-        self.put_indexes(&key, old.as_deref(), &new);
+        self.update_usage(old.as_deref(), &new, new_footprint);
+        self.update_indexes(&key, old.as_deref(), &new);
         let new = Arc::new(new);
         self.record_written(&new);
         self.state.allocations.insert(id, new);
-        self.change(WatchKey::Allocation(id));
-        self.change(WatchKey::NodeAllocations(node));
+        self.mark_key_changed(WatchKey::Allocation(id));
+        self.mark_key_changed(WatchKey::NodeAllocations(node));
     }
 
     /// Updates the node's usage. A terminal allocation never regains its resources, which may have been reassigned.
-    fn put_usage(&mut self, old: Option<&Allocation>, new: &Allocation, new_footprint: Option<&Footprint>) {
+    fn update_usage(&mut self, old: Option<&Allocation>, new: &Allocation, new_footprint: Option<&Footprint>) {
         let held_before = old.is_some_and(|old| self.state.holds_resources(old));
         let is_terminal = |allocation: &Allocation| allocation.client_status.is_terminal();
         match old {
@@ -77,14 +77,14 @@ impl Applier<'_> {
             return;
         }
         if held_before && let Some(old) = old {
-            self.subtract_usage(old.node_id, &Footprint::of(&old.allocated_resources));
+            self.subtract_usage(old.node_id, &Footprint::from_resources(&old.allocated_resources));
         }
         if holds_now {
             let computed;
             let footprint = match new_footprint {
                 Some(footprint) => footprint,
                 None => {
-                    computed = Footprint::of(&new.allocated_resources);
+                    computed = Footprint::from_resources(&new.allocated_resources);
                     &computed
                 }
             };
@@ -107,18 +107,18 @@ impl Applier<'_> {
     }
 
     /// Releases the resources of a stopping allocation permanently, for its successor.
-    pub(crate) fn release(&mut self, id: AllocationId) {
+    pub(crate) fn release_resources(&mut self, id: AllocationId) {
         let Some(allocation) = self.state.allocations.get(&id).cloned() else { return };
         if self.state.holds_resources(&allocation) {
             self.state.released.insert(id);
-            self.subtract_usage(allocation.node_id, &Footprint::of(&allocation.allocated_resources));
+            self.subtract_usage(allocation.node_id, &Footprint::from_resources(&allocation.allocated_resources));
         }
     }
 
-    fn put_indexes(&mut self, key: &JobKey, old: Option<&Allocation>, new: &Allocation) {
+    fn update_indexes(&mut self, key: &JobKey, old: Option<&Allocation>, new: &Allocation) {
         let index = self.index;
         let record = self.record_mut(key);
-        let number = record.number;
+        let record_id = record.record_id;
         let version = (new.job_create_index, new.job_version);
         let old_version = old.map(|old| (old.job_create_index, old.job_version));
         if old_version != Some(version) {
@@ -136,14 +136,14 @@ impl Applier<'_> {
             (true, false) => record.live_allocations = record.live_allocations.saturating_sub(1),
             _ => {}
         }
-        let summary_changed = summaries::count(record, old, new, index);
-        let touched = self.touch(key);
+        let summary_changed = summaries::count_allocation(record, old, new, index);
+        let touched = self.touch_job(key);
         touched.allocations = true;
         touched.summary |= summary_changed;
 
         if old.is_none() {
-            self.state.allocations_by_job.insert((number, new.id));
-            self.state.put_on_node(new.node_id, [new.id]);
+            self.state.allocations_by_job.insert((record_id, new.id));
+            self.state.add_to_node_index(new.node_id, [new.id]);
         }
         let (eval, deployment) = (old.map(|old| old.eval_id), old.map(|old| old.deployment_id));
         if eval != Some(new.eval_id) {
@@ -170,32 +170,32 @@ impl Applier<'_> {
         }
         let key = JobKey::new(&old.namespace, &old.job_id);
         let record = self.record_mut(&key);
-        let number = record.number;
+        let record_id = record.record_id;
         record.allocations = record.allocations.saturating_sub(1);
         if is_live(&old) {
             record.live_allocations = record.live_allocations.saturating_sub(1);
         }
         versions::unpin(record, old.job_create_index, old.job_version);
-        self.state.allocations_by_job.remove(&(number, id));
-        self.state.take_from_node(old.node_id, id);
+        self.state.allocations_by_job.remove(&(record_id, id));
+        self.state.remove_from_node_index(old.node_id, id);
         self.state.allocations_by_evaluation.remove(&(old.eval_id, id));
         self.state.allocations_by_deployment.remove(&(old.deployment_id, id));
         self.state.released.remove(&id);
         self.drop_services(id);
         self.state.allocations.remove(&id);
-        self.touch(&key).allocations = true;
-        self.change(WatchKey::Allocation(id));
-        self.change(WatchKey::NodeAllocations(old.node_id));
-        self.assign(old.node_id, id);
+        self.touch_job(&key).allocations = true;
+        self.mark_key_changed(WatchKey::Allocation(id));
+        self.mark_key_changed(WatchKey::NodeAllocations(old.node_id));
+        self.notify_node(old.node_id, id);
         true
     }
 
-    pub(crate) fn desired_transitions(&mut self, command: AllocationDesiredTransitions) -> Response {
+    pub(crate) fn apply_desired_transitions(&mut self, command: AllocationDesiredTransitions) -> Response {
         let mut count = 0;
         for entry in command.transitions {
             let (index, now) = (self.index, self.now);
-            let changed = self.change_allocation(entry.id, None, |allocation| {
-                merge(&mut allocation.desired_transition, &entry.transition);
+            let changed = self.update_allocation(entry.id, None, |allocation| {
+                merge_transition(&mut allocation.desired_transition, &entry.transition);
                 allocation.modify_index = index;
                 if entry.transition.no_shutdown_delay.is_some() || entry.transition.force_stop.is_some() {
                     // These are the only transitions that the client acts on.
@@ -205,17 +205,17 @@ impl Applier<'_> {
             });
             if changed {
                 count += 1;
-                self.table(Table::Allocations);
-                self.event(EventKind::AllocationUpdateDesiredStatus, Subject::Allocation(entry.id));
+                self.mark_table_changed(Table::Allocations);
+                self.emit_event(EventKind::AllocationUpdateDesiredStatus, Subject::Allocation(entry.id));
             }
         }
-        self.evaluations(command.evaluations);
+        self.upsert_evaluations(command.evaluations);
         Response::Count { index: self.index, count }
     }
 }
 
 /// Fields that `update` sets override the existing ones.
-fn merge(transition: &mut DesiredTransition, update: &DesiredTransition) {
+fn merge_transition(transition: &mut DesiredTransition, update: &DesiredTransition) {
     let DesiredTransition {
         force_reschedule,
         force_stop,

@@ -10,19 +10,20 @@ use crate::command::{JobDispatch, PeriodicLaunch};
 use crate::event::{EventKind, Subject};
 use crate::key::JobKey;
 use crate::response::{ChildOutcome, Refused, Response};
-use crate::table::children::{is_dispatchable, is_scheduled};
+use crate::table::children::{has_active_schedule, is_dispatchable};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 impl Applier<'_> {
     pub(crate) fn periodic_launch(&mut self, command: PeriodicLaunch) -> Result<Response, Refused> {
         let PeriodicLaunch { namespace, parent: parent_id, time, forced, evaluation_id } = command;
-        let parent = self.state.job(&namespace, &parent_id).cloned().ok_or_else(|| jobs::missing("job", &parent_id))?;
+        let parent =
+            self.state.job(&namespace, &parent_id).cloned().ok_or_else(|| jobs::not_found_error("job", &parent_id))?;
         let Some(periodic) = &parent.periodic else {
-            return Err(Refused::State("can't force launch non-periodic job".into()));
+            return Err(Refused::InvalidState("can't force launch non-periodic job".into()));
         };
         let Some(last_launch) = self.state.last_launch(&namespace, &parent_id) else {
-            return Err(Refused::State("can't force run non-tracked job".into()));
+            return Err(Refused::InvalidState("can't force run non-tracked job".into()));
         };
         let id = format!("{parent_id}/periodic-{}", time.unix_nanos().div_euclid(NANOS_PER_SECOND));
         let key = JobKey { namespace: parent.namespace.clone(), id: id.into() };
@@ -36,13 +37,13 @@ impl Applier<'_> {
         if let Some(existing) = self.state.job(&key.namespace, &key.id).cloned() {
             // Two launches in one second are the same child. An operator still gets an evaluation to follow.
             let evaluation_id = if forced { evaluation_id } else { EvaluationId::NONE };
-            self.evaluations([evaluation_of(&existing, evaluation_id, Trigger::PeriodicJob)]);
+            self.upsert_evaluations([new_evaluation(&existing, evaluation_id, Trigger::PeriodicJob)]);
             return Ok(self.child_response(&key, evaluation_id, ChildOutcome::Duplicate));
         }
         if !forced && periodic.prohibit_overlap && self.state.has_live_children(&namespace, &parent_id) {
             return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Overlap));
         }
-        let child = Job { periodic: None, ..self.child_of(&parent, &key.id) };
+        let child = Job { periodic: None, ..self.derive_child(&parent, &key.id) };
         Ok(self.create_child(&key, child, evaluation_id, Trigger::PeriodicJob))
     }
 
@@ -59,29 +60,31 @@ impl Applier<'_> {
             evaluation_id,
         } = command;
         let parent = self.state.job(&namespace, &parent_id).cloned();
-        let parent = parent.ok_or_else(|| Refused::State("parameterized job not found".into()))?;
+        let parent = parent.ok_or_else(|| Refused::InvalidState("parameterized job not found".into()))?;
         if !is_dispatchable(&parent) {
-            return Err(Refused::State(format!("Specified job {parent_id:?} is not a parameterized job").into()));
+            return Err(Refused::InvalidState(
+                format!("Specified job {parent_id:?} is not a parameterized job").into(),
+            ));
         }
         if parent.stop {
-            return Err(Refused::State(format!("Specified job {parent_id:?} is stopped").into()));
+            return Err(Refused::InvalidState(format!("Specified job {parent_id:?} is stopped").into()));
         }
-        if let Some(earlier) = self.state.dispatched_child(&namespace, &parent_id, &idempotency_token) {
-            let key = JobKey::new(&earlier.namespace, &earlier.id);
+        if let Some(existing) = self.state.dispatched_child(&namespace, &parent_id, &idempotency_token) {
+            let key = JobKey::new(&existing.namespace, &existing.id);
             return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Duplicate));
         }
-        jobs::enforce(Some(&parent), Some(parent_modify_index).filter(|index| *index != 0))?;
+        jobs::check_modify_index(Some(&parent), Some(parent_modify_index).filter(|index| *index != 0))?;
         if id.is_empty() {
-            return Err(Refused::State("a job without an id cannot be dispatched".into()));
+            return Err(Refused::InvalidState("a job without an id cannot be dispatched".into()));
         }
-        jobs::enforce(self.state.job(&namespace, &id), Some(0))?;
+        jobs::check_modify_index(self.state.job(&namespace, &id), Some(0))?;
         let key = JobKey::new(&parent.namespace, &id);
         let mut child = Job {
             dispatched: true,
             dispatch_idempotency_token: idempotency_token.to_string(),
             payload,
             priority: if priority > 0 { priority } else { parent.priority },
-            ..self.child_of(&parent, &id)
+            ..self.derive_child(&parent, &id)
         };
         child.meta.extend(meta);
         Ok(self.create_child(&key, child, evaluation_id, Trigger::JobRegister))
@@ -89,8 +92,8 @@ impl Applier<'_> {
 
     /// Restarts the schedule of a job whose new version enables or changes its periodic launches.
     pub(crate) fn restart_schedule(&mut self, key: &JobKey, old: Option<&Job>, new: &Job) {
-        let continues = old.is_some_and(|old| is_scheduled(old) && old.periodic == new.periodic);
-        if is_scheduled(new) && !continues {
+        let is_unchanged = old.is_some_and(|old| has_active_schedule(old) && old.periodic == new.periodic);
+        if has_active_schedule(new) && !is_unchanged {
             let now = self.now;
             let record = self.record_mut(key);
             // The clock may have been set back since the last launch.
@@ -98,7 +101,7 @@ impl Applier<'_> {
         }
     }
 
-    fn child_of(&self, parent: &Job, id: &Text) -> Job {
+    fn derive_child(&self, parent: &Job, id: &Text) -> Job {
         Job {
             id: id.clone(),
             name: id.clone(),
@@ -113,10 +116,10 @@ impl Applier<'_> {
     fn create_child(&mut self, key: &JobKey, child: Job, evaluation_id: EvaluationId, trigger: Trigger) -> Response {
         // The dispatched child of a periodic job only launches children of its own.
         let evaluation_id = if child.periodic.is_some() { EvaluationId::NONE } else { evaluation_id };
-        let evaluation = evaluation_of(&child, evaluation_id, trigger);
+        let evaluation = new_evaluation(&child, evaluation_id, trigger);
         self.put_job(key, Arc::new(child), None, 0);
-        self.event(EventKind::JobRegistered, Subject::Job(key.clone()));
-        self.evaluations([evaluation]);
+        self.emit_event(EventKind::JobRegistered, Subject::Job(key.clone()));
+        self.upsert_evaluations([evaluation]);
         self.child_response(key, evaluation_id, ChildOutcome::Created)
     }
 
@@ -127,7 +130,7 @@ impl Applier<'_> {
 }
 
 /// Builds a pending evaluation for the job. It is not stored if `id` is the nil ID.
-fn evaluation_of(job: &Job, id: EvaluationId, trigger: Trigger) -> Evaluation {
+fn new_evaluation(job: &Job, id: EvaluationId, trigger: Trigger) -> Evaluation {
     Evaluation {
         id,
         namespace: job.namespace.clone(),

@@ -15,7 +15,7 @@ use crate::response::Response;
 use crate::watch::Table;
 
 impl Applier<'_> {
-    pub(crate) fn client_updates(&mut self, command: AllocationClientUpdates) -> Response {
+    pub(crate) fn apply_client_updates(&mut self, command: AllocationClientUpdates) -> Response {
         self.reserve(command.updates.len());
         let mut count = 0;
         let mut nodes = BTreeSet::new();
@@ -23,15 +23,15 @@ impl Applier<'_> {
         let mut description = Text::default();
         for mut update in command.updates {
             let Some(old) = self.state.allocations.get(&update.id).cloned() else { continue };
-            if update.number != 0 && !batches.contains(&(old.node_id, update.number)) {
-                if update.number <= self.state.last_update_sequence(old.node_id) {
+            if update.sequence != 0 && !batches.contains(&(old.node_id, update.sequence)) {
+                if update.sequence <= self.state.last_update_sequence(old.node_id) {
                     continue;
                 }
                 // Snapshots store sequence numbers with their nodes, so a removed node must not have one.
                 if self.state.nodes.contains_key(&old.node_id) {
-                    self.state.update_sequences.insert(old.node_id, update.number);
+                    self.state.update_sequences.insert(old.node_id, update.sequence);
                 }
-                batches.insert((old.node_id, update.number));
+                batches.insert((old.node_id, update.sequence));
             }
             nodes.insert(old.node_id);
             // Thousands of consecutive updates have the same description, so they share one string.
@@ -39,20 +39,20 @@ impl Applier<'_> {
                 description = update.client_description;
             }
             update.client_description = description.clone();
-            self.client_update(old, update);
+            self.apply_client_update(old, update);
             count += 1;
         }
         for node in nodes {
             self.record_reconnect(node);
         }
-        self.evaluations(command.evaluations);
+        self.upsert_evaluations(command.evaluations);
         if count > 0 {
-            self.table(Table::Allocations);
+            self.mark_table_changed(Table::Allocations);
         }
         Response::Count { index: self.index, count }
     }
 
-    fn client_update(&mut self, old: Arc<Allocation>, update: AllocationClientUpdate) {
+    fn apply_client_update(&mut self, old: Arc<Allocation>, update: AllocationClientUpdate) {
         let AllocationClientUpdate {
             id,
             client_status,
@@ -61,7 +61,7 @@ impl Applier<'_> {
             deployment_status,
             network_status,
             time,
-            number: _,
+            sequence: _,
             services,
         } = update;
         let mut new = (*old).clone();
@@ -88,12 +88,12 @@ impl Applier<'_> {
         }
         new.modify_index = self.index;
         new.modify_time = if time.unix_nanos() == 0 { self.now.unix_nanos() } else { time.unix_nanos() };
-        self.count_health(Some(&old), &new);
+        self.update_health_counts(Some(&old), &new);
         if let Some(services) = services.filter(|_| !client_status.is_terminal()) {
             self.replace_services(&new, services);
         }
         self.put_allocation(Some(old), new, None);
-        self.event(EventKind::AllocationUpdated, Subject::Allocation(id));
+        self.emit_event(EventKind::AllocationUpdated, Subject::Allocation(id));
     }
 
     /// Records that a disconnected node has updated its allocations.
@@ -108,19 +108,19 @@ impl Applier<'_> {
             node.last_alloc_update_index = index;
             node.modify_index = index;
         }
-        self.table(Table::Nodes);
+        self.mark_table_changed(Table::Nodes);
     }
 
     /// Updates the deployment's health counts when an allocation's health changes.
-    pub(crate) fn count_health(&mut self, old: Option<&Allocation>, new: &Allocation) {
+    pub(crate) fn update_health_counts(&mut self, old: Option<&Allocation>, new: &Allocation) {
         if new.deployment_id.is_none() {
             return;
         }
         let health = |allocation: &Allocation| allocation.deployment_status.as_ref().and_then(|status| status.healthy);
-        let joined = old.is_none_or(|old| old.deployment_id != new.deployment_id);
-        let before = old.filter(|_| !joined).and_then(health);
+        let is_new_member = old.is_none_or(|old| old.deployment_id != new.deployment_id);
+        let before = old.filter(|_| !is_new_member).and_then(health);
         let after = health(new);
-        if !joined && before == after {
+        if !is_new_member && before == after {
             return;
         }
         let delta = |value: bool| i64::from(after == Some(value)) - i64::from(before == Some(value));
@@ -128,10 +128,10 @@ impl Applier<'_> {
         let canary = new.deployment_status.as_ref().is_some_and(|status| status.canary);
         let health_time = new.deployment_status.as_ref().map(|status| status.timestamp).unwrap_or_default();
         let now = self.now;
-        self.event(EventKind::DeploymentStatusUpdate, Subject::Deployment(new.deployment_id));
-        self.change_deployment(new.deployment_id, |deployment| {
+        self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(new.deployment_id));
+        self.modify_deployment(new.deployment_id, |deployment| {
             let Some(group) = deployment.task_groups.get_mut(&new.task_group) else { return };
-            if joined {
+            if is_new_member {
                 group.placed_allocs += 1;
                 if canary && !group.placed_canaries.contains(&new.id) {
                     group.placed_canaries.push(new.id);
@@ -142,7 +142,7 @@ impl Applier<'_> {
             if group.progress_deadline.as_nanos() == 0 {
                 return;
             }
-            if joined && group.require_progress_by.unix_nanos() == 0 {
+            if is_new_member && group.require_progress_by.unix_nanos() == 0 {
                 group.require_progress_by = now.plus(group.progress_deadline);
             }
             if healthy > 0 {
@@ -153,7 +153,7 @@ impl Applier<'_> {
     }
 
     /// Modifies a deployment, and returns whether it exists.
-    pub(crate) fn change_deployment(
+    pub(crate) fn modify_deployment(
         &mut self,
         id: DeploymentId,
         change: impl FnOnce(&mut nomadd_model::Deployment),
@@ -172,8 +172,8 @@ impl Applier<'_> {
         {
             super::evaluations::adjust_count(&mut record.active_deployments, was_active, is_active);
         }
-        self.touch(&key).deployments = true;
-        self.change(crate::watch::WatchKey::Deployment(id));
+        self.touch_job(&key).deployments = true;
+        self.mark_key_changed(crate::watch::WatchKey::Deployment(id));
         true
     }
 }

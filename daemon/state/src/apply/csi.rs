@@ -23,7 +23,7 @@ impl Applier<'_> {
         let stored = self.state.csi_volume(&new.namespace, &new.id).map(|old| (**old).clone());
         let found = stored.as_ref().map_or(0, |stored| stored.volume.modify_index);
         if let Some(expected) = check_index.filter(|expected| *expected != found) {
-            return Err(Refused::Changed { kind: "CSI volume".into(), wanted: expected, found });
+            return Err(Refused::IndexMismatch { kind: "CSI volume".into(), expected, found });
         }
         self.state.check_csi_volume(&new)?;
         let (old, claims) = match stored {
@@ -65,18 +65,18 @@ impl Applier<'_> {
     }
 
     pub(crate) fn csi_volume_deleting(&mut self, command: &CsiVolumeDeleting) -> Result<Response, Refused> {
-        let mut stored = self.csi_volume(&command.namespace, &command.id)?;
+        let mut stored = self.load_csi_volume(&command.namespace, &command.id)?;
         if let Some(claim) = stored.claims.first().filter(|_| command.deleting) {
-            return Err(self.volume_in_use(&stored, claim));
+            return Err(self.volume_in_use_error(&stored, claim));
         }
         stored.deleting = command.deleting;
         Ok(self.put_csi_volume(stored, EventKind::CsiVolumeRegistered))
     }
 
     pub(crate) fn csi_volume_deregister(&mut self, command: &CsiVolumeDeregister) -> Result<Response, Refused> {
-        let stored = self.csi_volume(&command.namespace, &command.id)?;
-        if let Some(claim) = stored.claims.iter().find(|claim| !command.force || !self.state.claim_has_ended(claim)) {
-            return Err(self.volume_in_use(&stored, claim));
+        let stored = self.load_csi_volume(&command.namespace, &command.id)?;
+        if let Some(claim) = stored.claims.iter().find(|claim| !command.force || !self.state.is_claim_terminal(claim)) {
+            return Err(self.volume_in_use_error(&stored, claim));
         }
         self.remove_csi_volume(&stored.key());
         self.csi_volume_changed(&stored, EventKind::CsiVolumeDeregistered);
@@ -85,46 +85,47 @@ impl Applier<'_> {
 
     pub(crate) fn csi_claim_take(&mut self, command: &CsiClaimTake) -> Result<Response, Refused> {
         let CsiClaimTake { namespace, volume_id, alloc_id, access_mode, attachment_mode, read_only } = command;
-        let refuse = |text: String| Refused::State(text.into());
-        let wait = |text: String| Refused::Wait(text.into());
-        let mut stored = self.csi_volume(namespace, volume_id)?;
+        let reject = |text: String| Refused::InvalidState(text.into());
+        let retry_later = |text: String| Refused::RetryLater(text.into());
+        let mut stored = self.load_csi_volume(namespace, volume_id)?;
         let state = &*self.state;
         let allocation = state
             .allocation(*alloc_id)
             .filter(|found| found.namespace == *namespace && !found.client_status.is_terminal())
             .ok_or_else(|| {
-                refuse(format!("allocation {alloc_id} has ended or is unknown, so it cannot claim a volume"))
+                reject(format!("allocation {alloc_id} has ended or is unknown, so it cannot claim a volume"))
             })?;
         if stored.deleting {
-            return Err(refuse(format!("CSI volume {volume_id} is being deleted")));
+            return Err(reject(format!("CSI volume {volume_id} is being deleted")));
         }
-        let modes = stored.modes(access_mode, attachment_mode, *read_only).map_err(refuse)?;
+        let modes = stored.resolve_modes(access_mode, attachment_mode, *read_only).map_err(reject)?;
         match stored.claim(*alloc_id) {
             Some(existing) if existing.state == ClaimPhase::Taken && (*read_only || !existing.read_only) => {
                 return Ok(self.ok());
             }
             // A detach may be in progress, and it would undo the new attach.
             Some(existing) if existing.state == ClaimPhase::NodeDetached => {
-                return Err(wait(format!("CSI volume {volume_id} is still being detached from this node")));
+                return Err(retry_later(format!("CSI volume {volume_id} is still being detached from this node")));
             }
             _ => stored.claims.retain(|claim| claim.alloc_id != *alloc_id),
         }
         if let Some(other) = stored.conflicts(&modes.access_mode, *read_only).next() {
-            return Err(wait(format!("volume max claims reached: {}", state.describe_claim(&stored, other))));
+            return Err(retry_later(format!("volume max claims reached: {}", state.describe_claim(&stored, other))));
         }
-        let is_leaving = |other: &&StoredClaim| other.node_id == allocation.node_id && other.state != ClaimPhase::Taken;
-        if let Some(other) = stored.claims.iter().find(is_leaving) {
-            return Err(wait(state.describe_claim(&stored, other)));
+        let is_releasing =
+            |other: &&StoredClaim| other.node_id == allocation.node_id && other.state != ClaimPhase::Taken;
+        if let Some(other) = stored.claims.iter().find(is_releasing) {
+            return Err(retry_later(state.describe_claim(&stored, other)));
         }
         let plugin = &stored.volume.plugin_id;
         let info = state.node(allocation.node_id).and_then(|node| node.csi_node_plugins.get(plugin));
         let Some((info, node_info)) = info.and_then(|info| Some((info, info.node_info.as_ref()?))) else {
-            return Err(wait(format!("CSI plugin {plugin} is not running on node {}", allocation.node_name)));
+            return Err(retry_later(format!("CSI plugin {plugin} is not running on node {}", allocation.node_name)));
         };
         // Only a controller can report whether it attaches volumes, and the release depends on that.
         let controller = state.csi_controllers(plugin).find_map(|(_, info)| info.controller_info.as_ref());
         if info.requires_controller_plugin && controller.is_none() {
-            return Err(wait(format!("no healthy controllers for CSI plugin: {plugin}")));
+            return Err(retry_later(format!("no healthy controllers for CSI plugin: {plugin}")));
         }
         stored.claims.push(StoredClaim {
             alloc_id: *alloc_id,
@@ -143,22 +144,22 @@ impl Applier<'_> {
 
     pub(crate) fn csi_claim_release(&mut self, command: CsiClaimRelease) -> Result<Response, Refused> {
         let CsiClaimRelease { namespace, volume_id, alloc_id, claim_index, step, error } = command;
-        let Ok(mut stored) = self.csi_volume(&namespace, &volume_id) else { return Ok(self.ok()) };
+        let Ok(mut stored) = self.load_csi_volume(&namespace, &volume_id) else { return Ok(self.ok()) };
         let is_target = |claim: &StoredClaim| {
             claim.alloc_id == alloc_id && claim_index.is_none_or(|index| index == claim.create_index)
         };
         let Some(position) = stored.claims.iter().position(is_target) else { return Ok(self.ok()) };
         let old = &stored.claims[position];
-        let next_action = self.state.next_release(&stored, old, self.now);
-        let advanced = |state| {
+        let next_action = self.state.next_release_action(&stored, old, self.now);
+        let advance_to = |state| {
             let release_time = if old.state == ClaimPhase::Taken { self.now } else { old.release_time };
             Some(StoredClaim { state, release_time, error: Text::default(), ..old.clone() })
         };
         let new = match step {
             ReleaseStep::Failed => Some(StoredClaim { error, ..old.clone() }),
             ReleaseStep::Begin if old.state != ClaimPhase::Taken => Some(old.clone()),
-            ReleaseStep::Begin if next_action == ReleaseAction::Commit(step) => advanced(ClaimPhase::Unpublishing),
-            ReleaseStep::NodeUnpublished if old.controller_publish => advanced(ClaimPhase::NodeDetached),
+            ReleaseStep::Begin if next_action == ReleaseAction::Commit(step) => advance_to(ClaimPhase::Unpublishing),
+            ReleaseStep::NodeUnpublished if old.controller_publish => advance_to(ClaimPhase::NodeDetached),
             ReleaseStep::NodeUnpublished => None,
             ReleaseStep::ControllerDetached
                 if old.state == ClaimPhase::NodeDetached || next_action == ReleaseAction::DetachController =>
@@ -166,10 +167,10 @@ impl Applier<'_> {
                 None
             }
             ReleaseStep::Free if next_action == ReleaseAction::Commit(step) => None,
-            ReleaseStep::Force if self.state.claim_has_ended(old) => None,
+            ReleaseStep::Force if self.state.is_claim_terminal(old) => None,
             ReleaseStep::Begin | ReleaseStep::ControllerDetached | ReleaseStep::Free | ReleaseStep::Force => {
                 let claim = self.state.describe_claim(&stored, old);
-                return Err(Refused::State(format!("the claim cannot be released yet: {claim}").into()));
+                return Err(Refused::InvalidState(format!("the claim cannot be released yet: {claim}").into()));
             }
         };
         match new {
@@ -180,13 +181,16 @@ impl Applier<'_> {
         Ok(self.put_csi_volume(stored, EventKind::CsiVolumeClaim))
     }
 
-    fn csi_volume(&self, namespace: &str, id: &str) -> Result<StoredCsiVolume, Refused> {
-        self.state.csi_volume(namespace, id).map(|found| (**found).clone()).ok_or_else(|| jobs::missing("volume", id))
+    fn load_csi_volume(&self, namespace: &str, id: &str) -> Result<StoredCsiVolume, Refused> {
+        self.state
+            .csi_volume(namespace, id)
+            .map(|found| (**found).clone())
+            .ok_or_else(|| jobs::not_found_error("volume", id))
     }
 
-    fn volume_in_use(&self, stored: &StoredCsiVolume, claim: &StoredClaim) -> Refused {
+    fn volume_in_use_error(&self, stored: &StoredCsiVolume, claim: &StoredClaim) -> Refused {
         let claim = self.state.describe_claim(stored, claim);
-        Refused::State(format!("volume in use: {}: {claim}", stored.volume.id).into())
+        Refused::InvalidState(format!("volume in use: {}: {claim}", stored.volume.id).into())
     }
 
     fn remove_csi_volume(&mut self, key: &JobKey) {
@@ -206,7 +210,11 @@ impl Applier<'_> {
     }
 
     fn csi_volume_changed(&mut self, stored: &StoredCsiVolume, kind: EventKind) {
-        self.table(Table::CsiVolumes);
-        self.event_with(kind, Subject::CsiVolume(stored.key()), Payload::CsiVolume(Arc::new(stored.public())));
+        self.mark_table_changed(Table::CsiVolumes);
+        self.emit_event_with_payload(
+            kind,
+            Subject::CsiVolume(stored.key()),
+            Payload::CsiVolume(Arc::new(stored.to_api())),
+        );
     }
 }

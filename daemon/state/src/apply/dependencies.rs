@@ -7,20 +7,20 @@ use std::sync::Arc;
 
 use nomadd_model::{DependencyState, Evaluation, EvaluationStatus, Job};
 
-use super::{Applier, Touched};
+use super::{Applier, JobChanges};
 use crate::dependency::{Evaluator, edges, has_dependencies};
 use crate::key::JobKey;
-use crate::table::children::token_key;
+use crate::table::children::dispatch_token_key;
 
 impl Applier<'_> {
     /// Removes a job's version from the indexes that are derived from it.
     pub(crate) fn unindex_job(&mut self, job: &Job) {
         edges(job).iter().for_each(|edge| drop(self.state.dependents.remove(edge)));
-        token_key(job).iter().for_each(|token| drop(self.state.dispatch_tokens.remove(token)));
+        dispatch_token_key(job).iter().for_each(|token| drop(self.state.dispatch_tokens.remove(token)));
     }
 
     /// Unblocks the job and its dependents if one of their groups no longer has to wait.
-    pub(crate) fn wake_dependents(&mut self, key: &JobKey, touched: Touched) {
+    pub(crate) fn wake_dependents(&mut self, key: &JobKey, touched: JobChanges) {
         let state = &*self.state;
         // A new version may have dropped the blocks that the job waited for.
         let may_wait = touched.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
@@ -30,7 +30,11 @@ impl Applier<'_> {
             for evaluation in state.waiting_evaluations(&waiter.namespace, &waiter.id) {
                 let job = state.job(&waiter.namespace, &waiter.id).filter(|job| !job.stop);
                 let gates = job.map(|job| evaluator.gates(job)).unwrap_or_default();
-                if evaluation.waiting_groups.iter().any(|group| gates.of(group) != DependencyState::Waiting) {
+                if evaluation
+                    .waiting_groups
+                    .iter()
+                    .any(|group| gates.state_for_group(group) != DependencyState::Waiting)
+                {
                     woken.push(Evaluation::clone(evaluation));
                 }
             }
@@ -46,7 +50,7 @@ impl Applier<'_> {
         let latest = self.state.latest_deployment(&waiting.namespace, &waiting.job_id);
         let Some(id) = latest.filter(|found| found.status.is_active()).map(|found| found.id) else { return };
         let now = self.now;
-        self.change_deployment(id, |deployment| {
+        self.modify_deployment(id, |deployment| {
             for name in &waiting.waiting_groups {
                 if let Some(group) =
                     deployment.task_groups.get_mut(name).filter(|group| group.require_progress_by.0 != 0)
@@ -55,13 +59,13 @@ impl Applier<'_> {
                 }
             }
         });
-        self.event(crate::EventKind::DeploymentStatusUpdate, crate::Subject::Deployment(id));
+        self.emit_event(crate::EventKind::DeploymentStatusUpdate, crate::Subject::Deployment(id));
     }
 
     /// Cancels the earlier waiting evaluations of a job that has a new one.
     pub(crate) fn supersede_waiting(&mut self, new: &Evaluation) {
-        let earlier = self.state.waiting_evaluations(&new.namespace, &new.job_id).filter(|found| found.id != new.id);
-        for evaluation in earlier.map(|found| Evaluation::clone(found)).collect::<Vec<_>>() {
+        let superseded = self.state.waiting_evaluations(&new.namespace, &new.job_id).filter(|other| other.id != new.id);
+        for evaluation in superseded.map(|other| Evaluation::clone(other)).collect::<Vec<_>>() {
             let status_description = "canceled after more recent eval was processed".into();
             self.put_evaluation(Evaluation { status: EvaluationStatus::Canceled, status_description, ..evaluation });
         }
@@ -88,6 +92,6 @@ impl Applier<'_> {
             }
             summary.modify_index = index;
         }
-        self.touch(key).summary = true;
+        self.touch_job(key).summary = true;
     }
 }

@@ -50,27 +50,27 @@ impl Applier<'_> {
             new.status_description.clone_from(&old.status_description);
         }
         let record = self.record_mut(&key);
-        let number = record.number;
+        let record_id = record.record_id;
         record.deployments += u32::from(old.is_none());
         let was_active = old.as_ref().is_some_and(|old| old.status.is_active());
         adjust_count(&mut record.active_deployments, was_active, new.status.is_active());
         if old.is_none() {
-            self.state.deployments_by_job.insert((number, new.create_index, id));
+            self.state.deployments_by_job.insert((record_id, new.create_index, id));
         }
         self.state.deployments.insert(id, Arc::new(new));
-        self.touch(&key).deployments = true;
-        self.change(WatchKey::Deployment(id));
-        self.event(EventKind::DeploymentStatusUpdate, Subject::Deployment(id));
+        self.touch_job(&key).deployments = true;
+        self.mark_key_changed(WatchKey::Deployment(id));
+        self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(id));
     }
 
     /// Sets the status of an active deployment, and returns whether it did. Success marks the job version stable.
-    pub(crate) fn update_deployment(&mut self, update: &DeploymentStatusUpdate) -> bool {
+    pub(crate) fn update_deployment_status(&mut self, update: &DeploymentStatusUpdate) -> bool {
         let Some(deployment) = self.state.deployments.get(&update.deployment_id).cloned() else { return false };
         if !deployment.status.is_active() {
             return false;
         }
         let now = self.now;
-        self.change_deployment(update.deployment_id, |deployment| {
+        self.modify_deployment(update.deployment_id, |deployment| {
             if deployment.status == DeploymentStatus::Paused && update.status == DeploymentStatus::Running {
                 // Time spent paused does not count against the progress deadline.
                 for group in deployment.task_groups.values_mut().filter(|group| group.require_progress_by.0 != 0) {
@@ -84,19 +84,19 @@ impl Applier<'_> {
             let key = JobKey::new(&deployment.namespace, &deployment.job_id);
             self.set_stable(&key, Some(deployment.job_create_index), deployment.job_version, true);
         }
-        self.event(EventKind::DeploymentStatusUpdate, Subject::Deployment(update.deployment_id));
+        self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(update.deployment_id));
         true
     }
 
     fn active_deployment(&self, id: DeploymentId) -> Result<Arc<Deployment>, Response> {
         let Some(deployment) = self.state.deployments.get(&id) else {
-            return Err(jobs::not_found("deployment", &id.to_string().into()));
+            return Err(jobs::not_found_response("deployment", &id.to_string().into()));
         };
         if deployment.status.is_active() {
             return Ok(deployment.clone());
         }
         let reason = format!("Deployment {:?} has terminal status {:?}", id.to_string(), deployment.status.as_str());
-        Err(Response::Refused(Refused::State(reason.into())))
+        Err(Response::Refused(Refused::InvalidState(reason.into())))
     }
 
     pub(crate) fn deployment_status(&mut self, command: DeploymentStatusSet) -> Response {
@@ -104,11 +104,11 @@ impl Applier<'_> {
         if let Err(response) = self.active_deployment(update.deployment_id) {
             return response;
         }
-        self.update_deployment(&update);
+        self.update_deployment_status(&update);
         if let Some(revert) = revert {
             self.job_register(revert);
         }
-        self.evaluations(evaluation);
+        self.upsert_evaluations(evaluation);
         self.ok()
     }
 
@@ -118,26 +118,26 @@ impl Applier<'_> {
             Ok(deployment) => deployment,
             Err(response) => return response,
         };
-        let refuse = |reason: String| Response::Refused(Refused::State(reason.into()));
+        let reject = |reason: String| Response::Refused(Refused::InvalidState(reason.into()));
         if let Some(unknown) = groups.iter().find(|name| !deployment.task_groups.contains_key(*name)) {
-            return refuse(format!("Task group {unknown:?} is not part of deployment {:?}", id.to_string()));
+            return reject(format!("Task group {unknown:?} is not part of deployment {:?}", id.to_string()));
         }
-        let chosen: Vec<&Text> = deployment
+        let selected: Vec<&Text> = deployment
             .task_groups
             .iter()
             .filter(|(name, group)| group.desired_canaries > 0 && (groups.is_empty() || groups.contains(name)))
             .map(|(name, _)| name)
             .collect();
-        if chosen.is_empty() {
-            return refuse("no canaries to promote".to_owned());
+        if selected.is_empty() {
+            return reject("no canaries to promote".to_owned());
         }
         let mut canaries: Vec<AllocationId> = Vec::new();
         for (name, group) in
-            deployment.task_groups.iter().filter(|(name, group)| chosen.contains(name) && !group.promoted)
+            deployment.task_groups.iter().filter(|(name, group)| selected.contains(name) && !group.promoted)
         {
             let healthy = self.state.healthy_canaries(group);
             if healthy < group.desired_canaries {
-                return refuse(format!(
+                return reject(format!(
                     "Task group {name:?} has {healthy}/{} healthy allocations",
                     group.desired_canaries
                 ));
@@ -145,9 +145,9 @@ impl Applier<'_> {
             canaries.extend(&group.placed_canaries);
         }
         let now = self.now;
-        self.change_deployment(id, |deployment| {
+        self.modify_deployment(id, |deployment| {
             for (_, group) in
-                deployment.task_groups.iter_mut().filter(|(name, group)| chosen.contains(name) && !group.promoted)
+                deployment.task_groups.iter_mut().filter(|(name, group)| selected.contains(name) && !group.promoted)
             {
                 group.promoted = true;
                 if group.progress_deadline.as_nanos() > 0 {
@@ -162,7 +162,7 @@ impl Applier<'_> {
         });
         let index = self.index;
         for canary in canaries {
-            let changed = self.change_allocation(canary, None, |allocation| {
+            let changed = self.update_allocation(canary, None, |allocation| {
                 if let Some(status) = &mut allocation.deployment_status {
                     status.canary = false;
                 }
@@ -170,11 +170,11 @@ impl Applier<'_> {
                 allocation.alloc_modify_index = index;
             });
             if changed {
-                self.event(EventKind::DeploymentPromotion, Subject::Allocation(canary));
+                self.emit_event(EventKind::DeploymentPromotion, Subject::Allocation(canary));
             }
         }
-        self.event(EventKind::DeploymentPromotion, Subject::Deployment(id));
-        self.evaluations(evaluation);
+        self.emit_event(EventKind::DeploymentPromotion, Subject::Deployment(id));
+        self.upsert_evaluations(evaluation);
         self.ok()
     }
 
@@ -183,9 +183,9 @@ impl Applier<'_> {
         if let Err(response) = self.active_deployment(id) {
             return response;
         }
-        let all = healthy.iter().map(|id| (*id, true)).chain(unhealthy.iter().map(|id| (*id, false)));
-        for (allocation, health) in all {
-            let Some(old) = self.state.allocations.get(&allocation).cloned() else { continue };
+        let results = healthy.iter().map(|id| (*id, true)).chain(unhealthy.iter().map(|id| (*id, false)));
+        for (alloc_id, health) in results {
+            let Some(old) = self.state.allocations.get(&alloc_id).cloned() else { continue };
             if old.deployment_id != id {
                 continue;
             }
@@ -195,18 +195,18 @@ impl Applier<'_> {
             status.timestamp = self.now;
             status.modify_index = self.index;
             new.modify_index = self.index;
-            self.count_health(Some(&old), &new);
+            self.update_health_counts(Some(&old), &new);
             self.put_allocation(Some(old), new, None);
-            self.event(EventKind::DeploymentAllocHealth, Subject::Allocation(allocation));
+            self.emit_event(EventKind::DeploymentAllocHealth, Subject::Allocation(alloc_id));
         }
         if let Some(update) = update.filter(|update| update.deployment_id == id) {
-            self.update_deployment(&update);
+            self.update_deployment_status(&update);
         }
         if let Some(revert) = revert {
             self.job_register(revert);
         }
-        self.event(EventKind::DeploymentAllocHealth, Subject::Deployment(id));
-        self.evaluations(evaluation);
+        self.emit_event(EventKind::DeploymentAllocHealth, Subject::Deployment(id));
+        self.upsert_evaluations(evaluation);
         self.ok()
     }
 
@@ -221,10 +221,10 @@ impl Applier<'_> {
             let key = JobKey::new(&deployment.namespace, &deployment.job_id);
             let record = self.record_mut(&key);
             record.deployments = record.deployments.saturating_sub(1);
-            let number = record.number;
-            self.state.deployments_by_job.remove(&(number, deployment.create_index, *id));
-            self.touch(&key).deployments = true;
-            self.changed_in(Table::Deployments, WatchKey::Deployment(*id));
+            let record_id = record.record_id;
+            self.state.deployments_by_job.remove(&(record_id, deployment.create_index, *id));
+            self.touch_job(&key).deployments = true;
+            self.mark_changed(Table::Deployments, WatchKey::Deployment(*id));
             count += 1;
         }
         Response::Count { index: self.index, count }

@@ -13,7 +13,7 @@ use crate::watch::WatchKey;
 
 impl Applier<'_> {
     /// Upserts the evaluations attached to a command.
-    pub(crate) fn evaluations(&mut self, evaluations: impl IntoIterator<Item = Evaluation>) {
+    pub(crate) fn upsert_evaluations(&mut self, evaluations: impl IntoIterator<Item = Evaluation>) {
         for evaluation in evaluations {
             let key = JobKey::new(&evaluation.namespace, &evaluation.job_id);
             let all_placed = evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty();
@@ -52,22 +52,22 @@ impl Applier<'_> {
         if new.job_modify_index == 0 {
             new.job_modify_index = record.job.as_ref().map_or(0, |job| job.job_modify_index);
         }
-        let number = record.number;
-        let live = |evaluation: &Evaluation| !evaluation.status.is_terminal();
-        let blocked = |evaluation: &Evaluation| evaluation.status == EvaluationStatus::Blocked;
+        let record_id = record.record_id;
+        let is_live = |evaluation: &Evaluation| !evaluation.status.is_terminal();
+        let is_blocked = |evaluation: &Evaluation| evaluation.status == EvaluationStatus::Blocked;
         record.evaluations += u32::from(old.is_none());
         record.has_history = true;
-        adjust_count(&mut record.live_evaluations, old.as_deref().is_some_and(live), live(&new));
-        adjust_count(&mut record.blocked_evaluations, old.as_deref().is_some_and(blocked), blocked(&new));
+        adjust_count(&mut record.live_evaluations, old.as_deref().is_some_and(is_live), is_live(&new));
+        adjust_count(&mut record.blocked_evaluations, old.as_deref().is_some_and(is_blocked), is_blocked(&new));
         if old.is_none() {
-            self.state.evaluations_by_job.insert((number, id));
+            self.state.evaluations_by_job.insert((record_id, id));
         }
-        self.count_queued(&key, &new);
+        self.update_queued_counts(&key, &new);
         self.record_failed_groups(&key, &new);
         self.state.evaluations.insert(id, Arc::new(new));
-        self.touch(&key).evaluations = true;
-        self.change(WatchKey::Evaluation(id));
-        self.event(EventKind::EvaluationUpdated, Subject::Evaluation(id));
+        self.touch_job(&key).evaluations = true;
+        self.mark_key_changed(WatchKey::Evaluation(id));
+        self.emit_event(EventKind::EvaluationUpdated, Subject::Evaluation(id));
     }
 
     /// Cancels a job's blocked evaluations after another evaluation has placed everything.
@@ -98,10 +98,10 @@ impl Applier<'_> {
             record.evaluations = record.evaluations.saturating_sub(1);
             adjust_count(&mut record.live_evaluations, !old.status.is_terminal(), false);
             adjust_count(&mut record.blocked_evaluations, old.status == EvaluationStatus::Blocked, false);
-            let number = record.number;
-            self.state.evaluations_by_job.remove(&(number, *id));
-            self.touch(&key).evaluations = true;
-            self.change(WatchKey::Evaluation(*id));
+            let record_id = record.record_id;
+            self.state.evaluations_by_job.remove(&(record_id, *id));
+            self.touch_job(&key).evaluations = true;
+            self.mark_key_changed(WatchKey::Evaluation(*id));
             count += 1;
         }
         for id in &command.allocations {

@@ -22,7 +22,7 @@ impl Applier<'_> {
         let old = self.state.host_volume(&volume.namespace, &volume.id).cloned();
         let found = old.as_ref().map_or(0, |old| old.volume.modify_index);
         if let Some(expected) = check_index.filter(|expected| *expected != found) {
-            return Err(Refused::Changed { kind: "host volume".into(), wanted: expected, found });
+            return Err(Refused::IndexMismatch { kind: "host volume".into(), expected, found });
         }
         let now = self.now.unix_nanos();
         let volume = HostVolume {
@@ -50,12 +50,14 @@ impl Applier<'_> {
     fn check_new_host_volume(&self, new: &StoredHostVolume) -> Result<(), Refused> {
         let HostVolume { id, name, node_id, .. } = &new.volume;
         if id.is_empty() || name.is_empty() {
-            return Err(Refused::State("a host volume needs an ID and a name".into()));
+            return Err(Refused::InvalidState("a host volume needs an ID and a name".into()));
         }
-        let node = self.state.node(new.node_id()).ok_or_else(|| jobs::missing("node", node_id))?;
+        let node = self.state.node(new.node_id()).ok_or_else(|| jobs::not_found_error("node", node_id))?;
         let is_static = node.host_volumes.get(name).is_some_and(|advertised| advertised.id.is_empty());
-        if is_static || self.state.host_volume_on(node.id, name).is_some() {
-            return Err(Refused::State(format!("node {} already has a host volume named {name:?}", node.name).into()));
+        if is_static || self.state.host_volume_on_node(node.id, name).is_some() {
+            return Err(Refused::InvalidState(
+                format!("node {} already has a host volume named {name:?}", node.name).into(),
+            ));
         }
         Ok(())
     }
@@ -63,10 +65,12 @@ impl Applier<'_> {
     fn check_host_volume_update(&self, old: &StoredHostVolume, new: &StoredHostVolume) -> Result<(), Refused> {
         let (before, after, id) = (&old.volume, &new.volume, &old.volume.id);
         if old.deleting {
-            return Err(Refused::State(format!("host volume {id} is being deleted").into()));
+            return Err(Refused::InvalidState(format!("host volume {id} is being deleted").into()));
         }
-        if old.location() != new.location() || before.plugin_id != after.plugin_id {
-            return Err(Refused::State(format!("the name, node and plugin of host volume {id} cannot change").into()));
+        if old.name_index_key() != new.name_index_key() || before.plugin_id != after.plugin_id {
+            return Err(Refused::InvalidState(
+                format!("the name, node and plugin of host volume {id} cannot change").into(),
+            ));
         }
         // A volume without a path is still being created, possibly for an allocation that waits for it.
         let unchanged =
@@ -77,7 +81,7 @@ impl Applier<'_> {
     fn check_host_volume_unused(&self, stored: &StoredHostVolume) -> Result<(), Refused> {
         match self.state.host_volume_users(stored).next() {
             None => Ok(()),
-            Some(user) => Err(Refused::State(
+            Some(user) => Err(Refused::InvalidState(
                 format!(
                     "host volume {} is in use by allocation {} of job {:?}; stop the job first",
                     stored.volume.id,
@@ -90,7 +94,7 @@ impl Applier<'_> {
     }
 
     pub(crate) fn host_volume_deleting(&mut self, command: &HostVolumeDeleting) -> Result<Response, Refused> {
-        let mut stored = self.host_volume(&command.namespace, &command.id)?;
+        let mut stored = self.load_host_volume(&command.namespace, &command.id)?;
         if command.deleting {
             self.check_host_volume_unused(&stored)?;
         }
@@ -102,13 +106,13 @@ impl Applier<'_> {
     }
 
     pub(crate) fn host_volume_delete(&mut self, command: &HostVolumeDelete) -> Result<Response, Refused> {
-        let stored = self.host_volume(&command.namespace, &command.id)?;
+        let stored = self.load_host_volume(&command.namespace, &command.id)?;
         // A volume that was never created has no data, and its reservation must not outlive a failed create.
         if !stored.volume.host_path.is_empty() {
             self.check_host_volume_unused(&stored)?;
         }
         self.state.host_volumes.remove(&stored.key());
-        self.state.host_volumes_by_name.remove(&stored.location());
+        self.state.host_volumes_by_name.remove(&stored.name_index_key());
         let is_for_volume = |claim: &&Arc<TaskGroupHostVolumeClaim>| {
             claim.volume_id == stored.volume.id && claim.namespace == stored.volume.namespace
         };
@@ -120,9 +124,9 @@ impl Applier<'_> {
     pub(crate) fn sticky_claim_delete(&mut self, command: &StickyClaimDelete) -> Result<Response, Refused> {
         let StickyClaimDelete { namespace, id } = command;
         let claim = self.state.sticky_claims().find(|claim| *claim.id == **id && *claim.namespace == **namespace);
-        let claim = claim.cloned().ok_or_else(|| jobs::missing("host volume claim", id))?;
+        let claim = claim.cloned().ok_or_else(|| jobs::not_found_error("host volume claim", id))?;
         // The event unblocks the evaluations that waited for the claim's node.
-        let stored = self.host_volume(namespace, &claim.volume_id)?;
+        let stored = self.load_host_volume(namespace, &claim.volume_id)?;
         self.remove_sticky_claims(vec![claim]);
         self.host_volume_changed(&stored, EventKind::HostVolumeClaimDeleted);
         Ok(self.ok())
@@ -130,13 +134,13 @@ impl Applier<'_> {
 
     /// Removes the sticky claims of a job that is being removed.
     pub(crate) fn drop_sticky_claims(&mut self, job: &JobKey) {
-        self.remove_sticky_claims(self.state.sticky_claims_of(&job.namespace, &job.id).cloned().collect());
+        self.remove_sticky_claims(self.state.sticky_claims_by_job(&job.namespace, &job.id).cloned().collect());
     }
 
     fn remove_sticky_claims(&mut self, claims: Vec<Arc<TaskGroupHostVolumeClaim>>) {
         for claim in claims {
             self.state.sticky_claims.remove(&sticky_key(&claim));
-            self.table(Table::StickyClaims);
+            self.mark_table_changed(Table::StickyClaims);
         }
     }
 
@@ -150,7 +154,7 @@ impl Applier<'_> {
         let requests = job.group(&allocation.task_group).into_iter().flat_map(|group| group.volumes.values());
         for request in requests.filter(|request| request.sticky && !request.is_csi()) {
             let name = request.source_for(allocation_index(allocation));
-            let found = self.state.host_volume_on(allocation.node_id, &name);
+            let found = self.state.host_volume_on_node(allocation.node_id, &name);
             let Some(stored) = found.filter(|stored| *stored.volume.namespace == *job.namespace) else { continue };
             let mut claim = TaskGroupHostVolumeClaim {
                 alloc_id: allocation.id.to_string(),
@@ -168,13 +172,13 @@ impl Applier<'_> {
                 (claim.id, claim.create_index) = (old.id.clone(), old.create_index);
             }
             self.state.sticky_claims.insert(key, Arc::new(claim));
-            self.table(Table::StickyClaims);
+            self.mark_table_changed(Table::StickyClaims);
         }
     }
 
     /// Whether placements on one node are allowed: none of their host volumes is being deleted, and none adds a second
     /// writer to an exclusive volume.
-    pub(crate) fn host_volumes_admit<'w>(
+    pub(crate) fn host_volumes_allow<'w>(
         &self,
         job: &Job,
         node: NodeId,
@@ -193,7 +197,7 @@ impl Applier<'_> {
                 .flat_map(|group| group.volumes.values());
             for request in requests.filter(|request| !request.is_csi()) {
                 let name = request.source_for(index);
-                let stored = self.state.host_volume_on(node, &name);
+                let stored = self.state.host_volume_on_node(node, &name);
                 if stored.is_some_and(|stored| stored.deleting) {
                     return false;
                 }
@@ -206,12 +210,12 @@ impl Applier<'_> {
                         && (&other.job_id, &other.task_group, allocation_index(other))
                             == (&job.id, &pending.group, index)
                 };
-                let excludes = |other: &VolumeRequest| host_requests_conflict(request, other);
+                let conflicts_with = |other: &VolumeRequest| host_requests_conflict(request, other);
                 let in_plan = planned
                     .iter()
-                    .any(|(used_by, used_name, other)| *used_by != id && *used_name == name && excludes(other));
-                let mut uses = self.state.host_volume_uses(node, &job.namespace, &name);
-                if in_plan || uses.any(|(user, other)| excludes(other) && !is_replaced(user)) {
+                    .any(|(used_by, used_name, other)| *used_by != id && *used_name == name && conflicts_with(other));
+                let mut uses = self.state.host_volume_requests(node, &job.namespace, &name);
+                if in_plan || uses.any(|(user, other)| conflicts_with(other) && !is_replaced(user)) {
                     return false;
                 }
                 drop(uses);
@@ -221,23 +225,23 @@ impl Applier<'_> {
         true
     }
 
-    fn host_volume(&self, namespace: &str, id: &str) -> Result<StoredHostVolume, Refused> {
+    fn load_host_volume(&self, namespace: &str, id: &str) -> Result<StoredHostVolume, Refused> {
         let found = self.state.host_volume(namespace, id);
-        found.map(|found| (**found).clone()).ok_or_else(|| jobs::missing("host volume", id))
+        found.map(|found| (**found).clone()).ok_or_else(|| jobs::not_found_error("host volume", id))
     }
 
     fn host_volume_changed(&mut self, stored: &StoredHostVolume, kind: EventKind) {
         let volume = HostVolume { state: self.state.host_volume_state(stored).to_owned(), ..stored.volume.clone() };
-        self.table(Table::HostVolumes);
-        self.event_with(kind, Subject::HostVolume(stored.key()), Payload::HostVolume(Arc::new(volume)));
+        self.mark_table_changed(Table::HostVolumes);
+        self.emit_event_with_payload(kind, Subject::HostVolume(stored.key()), Payload::HostVolume(Arc::new(volume)));
     }
 }
 
 /// Derives a claim's ID from the random IDs of the first allocation and the volume, so that every server computes the
 /// same one.
 fn claim_id(allocation: AllocationId, volume_id: &str) -> ObjectId {
-    let mixed = volume_id.bytes().fold(u128::from_be_bytes(allocation.0), |sum, byte| {
-        (sum ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
+    let hash = volume_id.bytes().fold(u128::from_be_bytes(allocation.0), |state, byte| {
+        (state ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
     });
-    ObjectId::from_random(mixed.to_be_bytes())
+    ObjectId::from_random(hash.to_be_bytes())
 }

@@ -15,21 +15,21 @@ use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
 
 /// Checks the job modify index that a caller expects.
-pub(crate) fn enforce(job: Option<&Arc<Job>>, expected: Option<u64>) -> Result<(), Refused> {
+pub(crate) fn check_modify_index(job: Option<&Arc<Job>>, expected: Option<u64>) -> Result<(), Refused> {
     match (expected, job) {
         (None, _) | (Some(0), None) => Ok(()),
         (Some(0), Some(_)) => Err(Refused::JobExists),
-        (Some(expected), None) => Err(Refused::JobAbsent { wanted: expected }),
+        (Some(expected), None) => Err(Refused::JobMissing { expected }),
         (Some(expected), Some(job)) if job.job_modify_index == expected => Ok(()),
-        (Some(expected), Some(job)) => Err(Refused::JobModified { wanted: expected, found: job.job_modify_index }),
+        (Some(expected), Some(job)) => Err(Refused::JobModified { expected, found: job.job_modify_index }),
     }
 }
 
-pub(crate) fn not_found(kind: &str, id: &Text) -> Response {
-    Response::Refused(missing(kind, id))
+pub(crate) fn not_found_response(kind: &str, id: &Text) -> Response {
+    Response::Refused(not_found_error(kind, id))
 }
 
-pub(crate) fn missing(kind: &str, id: &str) -> Refused {
+pub(crate) fn not_found_error(kind: &str, id: &str) -> Refused {
     Refused::NotFound { kind: kind.into(), id: id.into() }
 }
 
@@ -38,16 +38,16 @@ impl Applier<'_> {
         let JobRegister { job, submission, evaluation, enforce_index, tracked_versions } = command;
         let key = JobKey::new(&job.namespace, &job.id);
         if job.id.is_empty() {
-            return Response::Refused(Refused::State("a job without an id cannot be registered".into()));
+            return Response::Refused(Refused::InvalidState("a job without an id cannot be registered".into()));
         }
         if !self.state.namespaces.contains_key(&job.namespace) {
-            return not_found("namespace", &job.namespace);
+            return not_found_response("namespace", &job.namespace);
         }
         if !job.node_pool.is_empty() && !self.state.node_pools.contains_key(&job.node_pool) {
-            return not_found("node pool", &job.node_pool);
+            return not_found_response("node pool", &job.node_pool);
         }
         let existing = self.state.jobs.get(&key).and_then(|record| record.job.clone());
-        if let Err(refused) = enforce(existing.as_ref(), enforce_index) {
+        if let Err(refused) = check_modify_index(existing.as_ref(), enforce_index) {
             return Response::Refused(refused);
         }
         let changed = existing.as_ref().is_none_or(|existing| specification_changed(existing, &job));
@@ -60,14 +60,14 @@ impl Applier<'_> {
                 let version = record.job.as_ref().map_or(0, |job| job.version);
                 record.submissions.insert(version, Arc::new(submission));
             }
-            self.event(EventKind::JobRegistered, Subject::Job(key.clone()));
+            self.emit_event(EventKind::JobRegistered, Subject::Job(key.clone()));
         }
-        self.evaluations(evaluation);
+        self.upsert_evaluations(evaluation);
         self.job_response(&key, changed)
     }
 
     /// Writes a new version of a job, or the first.
-    pub(crate) fn put_job(&mut self, key: &JobKey, job: Arc<Job>, existing: Option<&Arc<Job>>, tracked: u64) {
+    pub(crate) fn put_job(&mut self, key: &JobKey, job: Arc<Job>, existing: Option<&Arc<Job>>, tracked_versions: u64) {
         let index = self.index;
         let mut job = Arc::unwrap_or_clone(job);
         job.create_index = existing.map_or(index, |job| job.create_index);
@@ -85,54 +85,54 @@ impl Applier<'_> {
         self.state.index_job(&job);
         self.restart_schedule(key, existing.map(AsRef::as_ref), &job);
         // Children outlive a purge of their parent, and `prohibit_overlap` relies on their counts.
-        let inherited = (existing.is_none() && crate::is_parent(&job)).then(|| self.state.count_children(key));
+        let inherited_counts = (existing.is_none() && crate::is_parent(&job)).then(|| self.state.count_children(key));
         let record = self.record_mut(key);
         record.failed_groups.clear();
         match &mut record.summary {
-            Some(summary) if existing.is_some() => summaries::extend(Arc::make_mut(summary), &job, index),
+            Some(summary) if existing.is_some() => summaries::add_groups(Arc::make_mut(summary), &job, index),
             summary => *summary = Some(Arc::new(summaries::empty_summary(&job, index))),
         }
-        if let Some((summary, children)) = record.summary.as_mut().zip(inherited) {
+        if let Some((summary, children)) = record.summary.as_mut().zip(inherited_counts) {
             Arc::make_mut(summary).children = Some(children);
         }
         if existing.is_none() {
             record.has_history = false;
             record.submissions.clear();
-            record.scaling.clear();
+            record.scaling_events.clear();
         }
-        versions::push(record, job, tracked);
+        versions::push(record, job, tracked_versions);
         self.change_parent(key, status, existing.map_or("", |job| job.parent_id.as_str()), &parent);
-        let touched = self.touch(key);
+        let touched = self.touch_job(key);
         touched.job = true;
         touched.summary = true;
     }
 
     /// Writes a version that the server derives from the current one by a stop or a scale. It inherits that version's source,
     /// except under the first command set, whose servers would not store it.
-    pub(crate) fn put_derived_version(&mut self, key: &JobKey, job: Job, current: &Arc<Job>, tracked: u64) {
+    pub(crate) fn put_derived_version(&mut self, key: &JobKey, job: Job, current: &Arc<Job>, tracked_versions: u64) {
         // Read first: writing the new version may drop the current one from the history.
         let source = self.state.job_submission(&key.namespace, &key.id, current.version).cloned();
         let source = source.filter(|_| self.state.command_set >= CommandSet::SECOND);
-        self.put_job(key, Arc::new(job), Some(current), tracked);
+        self.put_job(key, Arc::new(job), Some(current), tracked_versions);
         if let (Some(source), Some(record)) = (source, self.existing_record_mut(key)) {
             record.submissions.insert(current.version.saturating_add(1), source);
         }
     }
 
     /// Moves a job from one parent to another. An empty ID means no parent.
-    fn change_parent(&mut self, key: &JobKey, status: JobStatus, old: &str, new: &str) {
-        if old == new {
+    fn change_parent(&mut self, key: &JobKey, status: JobStatus, old_parent: &str, new_parent: &str) {
+        if old_parent == new_parent {
             return;
         }
         let pair = |parent: &str| (JobKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
-        if !old.is_empty() {
-            let pair = pair(old);
+        if !old_parent.is_empty() {
+            let pair = pair(old_parent);
             self.state.children.remove(&pair);
-            self.count_child(&pair.0, Some(status), None);
+            self.update_child_counts(&pair.0, Some(status), None);
         }
-        if !new.is_empty() {
-            let pair = pair(new);
-            self.count_child(&pair.0, None, Some(status));
+        if !new_parent.is_empty() {
+            let pair = pair(new_parent);
+            self.update_child_counts(&pair.0, None, Some(status));
             self.state.children.insert(pair);
         }
     }
@@ -153,7 +153,7 @@ impl Applier<'_> {
         let JobDeregister { namespace, id, purge, submit_time, evaluation, no_shutdown_delay } = command;
         let key = JobKey::new(&namespace, &id);
         let Some(job) = self.state.jobs.get(&key).and_then(|record| record.job.clone()) else {
-            return not_found("job", &id);
+            return not_found_response("job", &id);
         };
         if no_shutdown_delay {
             let force_stop = purge && self.state.command_set >= CommandSet::SECOND;
@@ -162,7 +162,7 @@ impl Applier<'_> {
         let changed = purge || !job.stop;
         if purge {
             self.remove_job(&key);
-            self.event(EventKind::JobDeregistered, Subject::DeletedJob(job));
+            self.emit_event(EventKind::JobDeregistered, Subject::DeletedJob(job));
         } else if changed {
             let mut stopped = (*job).clone();
             stopped.stop = true;
@@ -170,9 +170,9 @@ impl Applier<'_> {
                 stopped.submit_time = submit_time;
             }
             self.put_derived_version(&key, stopped, &job, 0);
-            self.event(EventKind::JobDeregistered, Subject::Job(key.clone()));
+            self.emit_event(EventKind::JobDeregistered, Subject::Job(key.clone()));
         }
-        self.evaluations(evaluation);
+        self.upsert_evaluations(evaluation);
         self.job_response(&key, changed)
     }
 
@@ -187,7 +187,7 @@ impl Applier<'_> {
             .collect();
         for id in live {
             let index = self.index;
-            self.change_allocation(id, None, |allocation| {
+            self.update_allocation(id, None, |allocation| {
                 let transition = &mut allocation.desired_transition;
                 transition.no_shutdown_delay = Some(true);
                 transition.force_stop = force_stop.or(transition.force_stop);
@@ -202,10 +202,10 @@ impl Applier<'_> {
     fn remove_job(&mut self, key: &JobKey) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(job) = record.job.take() else { return };
-        versions::forget_all(record);
+        versions::untrack_all(record);
         record.summary = None;
         record.submissions.clear();
-        record.scaling.clear();
+        record.scaling_events.clear();
         record.has_history = false;
         record.last_plan_index = 0;
         record.last_launch = Time::default();
@@ -214,13 +214,13 @@ impl Applier<'_> {
         self.change_parent(key, job.status, &job.parent_id, "");
         if !job.parent_id.is_empty() {
             // As in Nomad, the parent keeps counting a removed child as dead.
-            self.count_child(&JobKey::new(&key.namespace, &job.parent_id), None, Some(JobStatus::Dead));
+            self.update_child_counts(&JobKey::new(&key.namespace, &job.parent_id), None, Some(JobStatus::Dead));
         }
         self.drop_sticky_claims(key);
-        let touched = self.touch(key);
+        let touched = self.touch_job(key);
         touched.job = true;
         touched.summary = true;
-        self.table(Table::Scaling);
+        self.mark_table_changed(Table::Scaling);
     }
 
     pub(crate) fn job_delete(&mut self, command: JobDelete) -> Response {
@@ -234,15 +234,15 @@ impl Applier<'_> {
                 continue;
             }
             self.remove_job(&deletion.key);
-            self.event(EventKind::JobBatchDeregistered, Subject::DeletedJob(job));
+            self.emit_event(EventKind::JobBatchDeregistered, Subject::DeletedJob(job));
             count += 1;
         }
         Response::Count { index: self.index, count }
     }
 
     /// Notifies the watchers of one key and of its table.
-    pub(crate) fn changed_in(&mut self, table: Table, key: WatchKey) {
-        self.table(table);
-        self.change(key);
+    pub(crate) fn mark_changed(&mut self, table: Table, key: WatchKey) {
+        self.mark_table_changed(table);
+        self.mark_key_changed(key);
     }
 }

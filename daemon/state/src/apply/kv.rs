@@ -15,11 +15,11 @@ impl Applier<'_> {
         let KvSet { key, flags, value, check_index } = command;
         self.check_root_key(&value)?;
         let old = self.state.kv(&key);
-        check_and_set(&key, check_index, old.map_or(0, |old| old.modify_index))?;
+        check_cas_index(&key, check_index, old.map_or(0, |old| old.modify_index))?;
         let create_index = old.map_or(self.index, |old| old.create_index);
         let entry = StoredKv { key: key.clone(), flags, value, create_index, modify_index: self.index };
         self.state.kv.insert(key.clone(), Arc::new(entry));
-        self.changed_in(Table::Kv, WatchKey::Kv(key));
+        self.mark_changed(Table::Kv, WatchKey::Kv(key));
         Ok(self.ok())
     }
 
@@ -27,24 +27,24 @@ impl Applier<'_> {
         let KvDelete { key, recurse, check_index } = command;
         let keys: Vec<Text> = match (recurse, self.state.kv(&key)) {
             (true, _) if check_index.is_some() => {
-                return Err(Refused::State("a recursive delete cannot be combined with check-and-set".into()));
+                return Err(Refused::InvalidState("a recursive delete cannot be combined with check-and-set".into()));
             }
             (true, _) => self.state.kv_by_prefix(&key).map(|entry| entry.key.clone()).collect(),
             (false, Some(old)) => {
-                check_and_set(&key, check_index, old.modify_index)?;
+                check_cas_index(&key, check_index, old.modify_index)?;
                 vec![key]
             }
             (false, None) => Vec::new(),
         };
         for key in keys {
             self.state.kv.remove(&key);
-            self.changed_in(Table::Kv, WatchKey::Kv(key));
+            self.mark_changed(Table::Kv, WatchKey::Kv(key));
         }
         Ok(self.ok())
     }
 }
 
-fn check_and_set(key: &Text, expected: Option<u64>, actual: u64) -> Result<(), Refused> {
+fn check_cas_index(key: &Text, expected: Option<u64>, actual: u64) -> Result<(), Refused> {
     match expected.filter(|expected| *expected != actual) {
         Some(expected) => Err(Refused::Conflict(
             format!("check-and-set conflict: key {key:?} is at index {actual}, not {expected}").into(),

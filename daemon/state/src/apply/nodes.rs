@@ -23,11 +23,11 @@ impl Applier<'_> {
         let mut node = Arc::unwrap_or_clone(node);
         let id = node.id;
         if id.is_none() {
-            return Response::Refused(Refused::State("a node without an id cannot be registered".into()));
+            return Response::Refused(Refused::InvalidState("a node without an id cannot be registered".into()));
         }
         let existing = self.state.nodes.get(&id).cloned();
         if existing.as_ref().is_some_and(|existing| !existing.secret.is_none() && existing.secret != secret) {
-            return Response::Refused(Refused::NodeSecret);
+            return Response::Refused(Refused::NodeSecretMismatch);
         }
         node.computed_class = computed_class(&node).into();
         node.modify_index = self.index;
@@ -70,10 +70,10 @@ impl Applier<'_> {
         self.ensure_pool(&node.node_pool);
         let usage = match &existing {
             Some(existing) => existing.usage.clone(),
-            None => self.usage_of(id),
+            None => self.compute_usage(id),
         };
         let record = NodeRecord {
-            capacity: Arc::new(Capacity::of(&node)),
+            capacity: Arc::new(Capacity::from_node(&node)),
             node: Arc::new(node),
             usage,
             secret,
@@ -81,18 +81,18 @@ impl Applier<'_> {
         };
         self.state.nodes.insert(id, Arc::new(record));
         self.update_catalog_node(id, existing.as_ref().map(|existing| &*existing.node));
-        self.changed_in(Table::Nodes, WatchKey::Node(id));
-        self.event(EventKind::NodeRegistration, Subject::Node(id));
-        self.evaluations(evaluations);
+        self.mark_changed(Table::Nodes, WatchKey::Node(id));
+        self.emit_event(EventKind::NodeRegistration, Subject::Node(id));
+        self.upsert_evaluations(evaluations);
         self.ok()
     }
 
     /// Recomputes the usage of a node that registers again after it was removed.
-    fn usage_of(&self, id: NodeId) -> NodeUsage {
+    fn compute_usage(&self, id: NodeId) -> NodeUsage {
         let mut usage = NodeUsage::default();
         for allocation in self.state.allocations_by_node(id) {
             if self.state.holds_resources(allocation) {
-                usage.add(&Footprint::of(&allocation.allocated_resources));
+                usage.add(&Footprint::from_resources(&allocation.allocated_resources));
             }
         }
         usage
@@ -111,8 +111,8 @@ impl Applier<'_> {
             ..NodePool::default()
         };
         self.state.node_pools.insert(name.clone(), Arc::new(pool));
-        self.table(Table::NodePools);
-        self.event(EventKind::NodePoolUpserted, Subject::NodePool(name.clone()));
+        self.mark_table_changed(Table::NodePools);
+        self.emit_event(EventKind::NodePoolUpserted, Subject::NodePool(name.clone()));
     }
 
     pub(crate) fn node_deregister(&mut self, command: NodeDeregister) -> Response {
@@ -122,10 +122,10 @@ impl Applier<'_> {
             self.state.update_sequences.remove(&id);
             self.update_catalog_node(id, Some(&record.node));
             count += 1;
-            self.changed_in(Table::Nodes, WatchKey::Node(id));
-            self.event(EventKind::NodeDeregistration, Subject::DeletedNode(record.node.clone()));
+            self.mark_changed(Table::Nodes, WatchKey::Node(id));
+            self.emit_event(EventKind::NodeDeregistration, Subject::DeletedNode(record.node.clone()));
         }
-        self.evaluations(command.evaluations);
+        self.upsert_evaluations(command.evaluations);
         Response::Count { index: self.index, count }
     }
 
@@ -133,7 +133,7 @@ impl Applier<'_> {
         let NodeStatusSet { id, status, description, event, evaluations } = command;
         let (index, seconds) = (self.index, self.now.unix_nanos() / 1_000_000_000);
         let before = self.state.node(id).cloned();
-        let changed = self.change_node(id, EventKind::NodeEvent, event, |node| {
+        let changed = self.update_node(id, EventKind::NodeEvent, event, |node| {
             if node.status != status {
                 node.status_updated_at = seconds;
             }
@@ -152,23 +152,22 @@ impl Applier<'_> {
         let draining = self.state.node(id).is_some_and(|node| node.drain_strategy.is_some());
         if draining && eligibility == Eligibility::Eligible {
             let reason = "can not set node's scheduling eligibility to eligible while it is draining";
-            return Response::Refused(Refused::State(reason.into()));
+            return Response::Refused(Refused::InvalidState(reason.into()));
         }
-        let changed = self.change_node(id, EventKind::NodeEligibility, event, |node| {
+        let changed = self.update_node(id, EventKind::NodeEligibility, event, |node| {
             node.scheduling_eligibility = eligibility;
         });
         self.finish_node_update(id, changed, evaluations)
     }
 
     pub(crate) fn node_drain(&mut self, command: NodeDrainSet) -> Response {
-        let NodeDrainSet { id, strategy, mark_eligible, of: expected_strategy, last_drain, event, evaluations } =
-            command;
+        let NodeDrainSet { id, strategy, mark_eligible, expected_strategy, last_drain, event, evaluations } = command;
         if expected_strategy.is_some()
             && self.state.node(id).is_some_and(|node| node.drain_strategy != expected_strategy)
         {
-            return Response::Refused(Refused::State("the node's drain strategy has changed".into()));
+            return Response::Refused(Refused::InvalidState("the node's drain strategy has changed".into()));
         }
-        let changed = self.change_node(id, EventKind::NodeDrain, event, |node| {
+        let changed = self.update_node(id, EventKind::NodeDrain, event, |node| {
             node.drain = strategy.is_some();
             if node.drain {
                 node.scheduling_eligibility = Eligibility::Ineligible;
@@ -186,26 +185,21 @@ impl Applier<'_> {
     pub(crate) fn node_events(&mut self, command: NodeEvents) -> Response {
         let mut count = 0;
         for entry in command.events {
-            count += u64::from(self.change_node(entry.id, EventKind::NodeEvent, Some(entry.event), |_| {}));
+            count += u64::from(self.update_node(entry.id, EventKind::NodeEvent, Some(entry.event), |_| {}));
         }
         Response::Count { index: self.index, count }
     }
 
-    fn finish_node_update(
-        &mut self,
-        id: NodeId,
-        changed: bool,
-        evaluations: Vec<nomadd_model::Evaluation>,
-    ) -> Response {
-        if !changed {
-            return jobs::not_found("node", &id.to_string().into());
+    fn finish_node_update(&mut self, id: NodeId, exists: bool, evaluations: Vec<nomadd_model::Evaluation>) -> Response {
+        if !exists {
+            return jobs::not_found_response("node", &id.to_string().into());
         }
-        self.evaluations(evaluations);
+        self.upsert_evaluations(evaluations);
         self.ok()
     }
 
     /// Modifies a node, and returns whether it exists.
-    pub(crate) fn change_node(
+    pub(crate) fn update_node(
         &mut self,
         id: NodeId,
         kind: EventKind,
@@ -221,8 +215,8 @@ impl Applier<'_> {
             add_event(node, event, self.index, self.now);
         }
         record.generation = self.index;
-        self.changed_in(Table::Nodes, WatchKey::Node(id));
-        self.event(kind, Subject::Node(id));
+        self.mark_changed(Table::Nodes, WatchKey::Node(id));
+        self.emit_event(kind, Subject::Node(id));
         true
     }
 }
@@ -233,8 +227,8 @@ fn add_event(node: &mut Node, mut event: NodeEvent, index: u64, now: Time) {
     if event.timestamp.unix_nanos() == 0 {
         event.timestamp = now;
     }
-    let surplus = (node.events.len() + 1).saturating_sub(MAX_EVENTS);
-    node.events.drain(..surplus);
+    let excess = (node.events.len() + 1).saturating_sub(MAX_EVENTS);
+    node.events.drain(..excess);
     node.events.push(Arc::new(event));
 }
 
@@ -247,10 +241,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_ten_events_of_a_node_are_kept() {
+    fn retains_the_last_ten_node_events() {
         let mut node = Node::default();
         (1..=12).for_each(|index| add_event(&mut node, cluster_event("something"), index, Time(7)));
-        let kept: Vec<u64> = node.events.iter().map(|event| event.create_index).collect();
-        assert_eq!(kept, [3, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
+        let retained: Vec<u64> = node.events.iter().map(|event| event.create_index).collect();
+        assert_eq!(retained, [3, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
     }
 }

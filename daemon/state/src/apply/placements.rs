@@ -44,20 +44,20 @@ impl Applier<'_> {
         }
         self.reserve(placed.len());
         let node_names = self.add_node_usage(placed);
-        let number = self.count_new(key, job, placed);
+        let record_id = self.count_placements(key, job, placed);
         let mut name = String::new();
-        let mut new = Vec::with_capacity(placed.len());
+        let mut allocations = Vec::with_capacity(placed.len());
         for (pending, node_name) in placed.iter().zip(node_names) {
-            let allocation = self.allocation(plan, job, pending, &mut name, node_name);
+            let allocation = self.build_allocation(plan, job, pending, &mut name, node_name);
             let (id, allocation) = (allocation.id, Arc::new(allocation));
             self.record_sticky_claims(&allocation);
             self.record_written(&allocation);
-            self.event(EventKind::PlanResult, Subject::Allocation(id));
-            new.push((id, allocation));
+            self.emit_event(EventKind::PlanResult, Subject::Allocation(id));
+            allocations.push((id, allocation));
         }
-        self.state.allocations.extend(dense_insert_order(&new).cloned());
+        self.state.allocations.extend(dense_insert_order(&allocations).cloned());
         for pending in dense_insert_order(placed) {
-            self.state.allocations_by_job.insert((number, pending.placement.id));
+            self.state.allocations_by_job.insert((record_id, pending.placement.id));
         }
         for pending in dense_insert_order(placed) {
             self.state.allocations_by_evaluation.insert((plan.eval_id, pending.placement.id));
@@ -67,12 +67,12 @@ impl Applier<'_> {
             self.state.allocations_by_deployment.insert((placement.deployment_id, placement.id));
         }
         for pending in placed {
-            self.change(WatchKey::Allocation(pending.placement.id));
+            self.mark_key_changed(WatchKey::Allocation(pending.placement.id));
         }
-        self.join_deployments(placed);
+        self.add_to_deployments(placed);
         for pending in placed.iter().filter(|pending| pending.placement.previous.is_some()) {
             let (index, nanos, id) = (self.index, self.now.unix_nanos(), pending.placement.id);
-            self.change_allocation(pending.placement.previous, None, |previous| {
+            self.update_allocation(pending.placement.previous, None, |previous| {
                 previous.next_allocation = id;
                 previous.modify_index = index;
                 previous.modify_time = nanos;
@@ -98,18 +98,18 @@ impl Applier<'_> {
                 }
             }
             let ids = on_node.iter().map(|(_, position)| placed[*position].placement.id);
-            self.state.put_on_node(*node, ids.clone());
-            ids.for_each(|id| self.assign(*node, id));
-            self.change(WatchKey::NodeAllocations(*node));
+            self.state.add_to_node_index(*node, ids.clone());
+            ids.for_each(|id| self.notify_node(*node, id));
+            self.mark_key_changed(WatchKey::NodeAllocations(*node));
         }
         names
     }
 
     /// Counts the placements in the job's record, and returns the record's ID.
-    fn count_new(&mut self, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
+    fn count_placements(&mut self, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
         let index = self.index;
         let record = self.record_mut(key);
-        let number = record.number;
+        let record_id = record.record_id;
         let count = u32::try_from(placed.len()).unwrap_or(u32::MAX);
         record.has_history = true;
         record.allocations = record.allocations.saturating_add(count);
@@ -137,14 +137,14 @@ impl Applier<'_> {
             }
             summary.modify_index = index;
         }
-        let touched = self.touch(key);
+        let touched = self.touch_job(key);
         touched.allocations = true;
         touched.summary |= summary_changed;
-        number
+        record_id
     }
 
     /// Builds a new allocation, sharing its strings with the job and the node.
-    fn allocation(
+    fn build_allocation(
         &self,
         plan: &Plan,
         job: &Job,
@@ -206,19 +206,19 @@ impl Applier<'_> {
     }
 
     /// Counts the placements in their deployments. The first ones start the progress deadline.
-    fn join_deployments(&mut self, placed: &[&PendingPlacement<'_>]) {
-        let mut joined: BTreeMap<(DeploymentId, &Text), DeploymentAdditions> = BTreeMap::new();
+    fn add_to_deployments(&mut self, placed: &[&PendingPlacement<'_>]) {
+        let mut by_group: BTreeMap<(DeploymentId, &Text), DeploymentAdditions> = BTreeMap::new();
         for pending in placed.iter().filter(|pending| pending.placement.deployment_id.is_some()) {
-            let additions = joined.entry((pending.placement.deployment_id, &pending.group)).or_default();
+            let additions = by_group.entry((pending.placement.deployment_id, &pending.group)).or_default();
             additions.count += 1;
             if pending.placement.canary {
                 additions.canaries.push(pending.placement.id);
             }
         }
         let now = self.now;
-        for ((id, group), DeploymentAdditions { count, canaries }) in joined {
-            self.event(EventKind::PlanResult, Subject::Deployment(id));
-            self.change_deployment(id, |deployment| {
+        for ((id, group), DeploymentAdditions { count, canaries }) in by_group {
+            self.emit_event(EventKind::PlanResult, Subject::Deployment(id));
+            self.modify_deployment(id, |deployment| {
                 let Some(state) = deployment.task_groups.get_mut(group) else { return };
                 state.placed_allocs = state.placed_allocs.saturating_add(count);
                 state.placed_canaries.extend(canaries);

@@ -41,7 +41,7 @@ struct NodePlan<'p> {
 }
 
 /// Whether a node accepts new allocations.
-pub(crate) fn takes_allocations(node: &Node) -> bool {
+pub(crate) fn accepts_allocations(node: &Node) -> bool {
     node.status == NodeStatus::Ready
         && node.scheduling_eligibility == Eligibility::Eligible
         && node.drain_strategy.is_none()
@@ -49,12 +49,12 @@ pub(crate) fn takes_allocations(node: &Node) -> bool {
 
 impl Applier<'_> {
     pub(crate) fn plan_results(&mut self, command: PlanResults) -> Response {
-        let results = command.plans.iter().map(|plan| self.plan(plan)).collect();
-        self.evaluations(command.evaluations);
+        let results = command.plans.iter().map(|plan| self.apply_plan(plan)).collect();
+        self.upsert_evaluations(command.evaluations);
         Response::Plans(results)
     }
 
-    fn validity(&self, key: &JobKey, plan: &Plan) -> PlanValidity {
+    fn check_plan_validity(&self, key: &JobKey, plan: &Plan) -> PlanValidity {
         let Some(record) = self.state.jobs.get(key) else { return PlanValidity::Stopped };
         if plan.snapshot_index > 0 && plan.snapshot_index < record.last_plan_index {
             return PlanValidity::Stale;
@@ -69,14 +69,14 @@ impl Applier<'_> {
         }
     }
 
-    fn plan(&mut self, plan: &Plan) -> PlanResult {
+    fn apply_plan(&mut self, plan: &Plan) -> PlanResult {
         let key = JobKey::new(&plan.namespace, &plan.job_id);
         let mut result = PlanResult { index: self.index, ..PlanResult::default() };
-        let job = match self.validity(&key, plan) {
+        let job = match self.check_plan_validity(&key, plan) {
             PlanValidity::Current(job) => Some(job),
             PlanValidity::Stopped => None,
             PlanValidity::Stale => {
-                result.rejected = placements(plan).map(|placement| placement.id).collect();
+                result.rejected = all_placements(plan).map(|placement| placement.id).collect();
                 result.refresh_index = self.index;
                 return result;
             }
@@ -102,7 +102,7 @@ impl Applier<'_> {
                 .filter(|(node, node_plan)| !self.node_plan_fits(job.as_deref(), **node, node_plan, &pending))
                 .map(|(node, _)| *node)
                 .collect();
-            if !self.keep_replaced(&pending, &rejected, &mut stops, &mut node_plans) {
+            if !self.cancel_stops_for_rejected(&pending, &rejected, &mut stops, &mut node_plans) {
                 break;
             }
         }
@@ -110,7 +110,7 @@ impl Applier<'_> {
         if reject_all {
             result.rejected.extend(pending.iter().map(|pending| pending.placement.id));
         } else {
-            self.commit(
+            self.commit_plan(
                 plan,
                 &key,
                 job.as_deref(),
@@ -139,19 +139,20 @@ impl Applier<'_> {
         let mut pending: Vec<PendingPlacement<'p>> = Vec::new();
         for batch in &plan.placements {
             let baseline_job = job.zip(batch.job_version).and_then(|(job, version)| {
-                self.state.record(&job.namespace, &job.id)?.version_of(job.create_index, version).cloned()
+                self.state.job_record(&job.namespace, &job.id)?.find_version(job.create_index, version).cloned()
             });
-            let placed = if batch.job_version.is_some() { baseline_job.as_deref() } else { job };
-            let group = placed.and_then(|job| job.group(&batch.task_group));
-            let common = group.map(|group| Arc::new(Footprint::of_group(&batch.resources, group)));
+            let target_job = if batch.job_version.is_some() { baseline_job.as_deref() } else { job };
+            let group = target_job.and_then(|job| job.group(&batch.task_group));
+            let batch_footprint = group.map(|group| Arc::new(Footprint::for_group(&batch.resources, group)));
             for placement in &batch.placements {
-                let (Some(group), Some(common), true) = (group, &common, placement.id.is_some()) else {
+                let (Some(group), Some(batch_footprint), true) = (group, &batch_footprint, placement.id.is_some())
+                else {
                     rejected.push(placement.id);
                     continue;
                 };
                 let footprint = match &placement.resources {
-                    Some(resources) => Arc::new(Footprint::of_group(resources, group)),
-                    None => common.clone(),
+                    Some(resources) => Arc::new(Footprint::for_group(resources, group)),
+                    None => batch_footprint.clone(),
                 };
                 pending.push(PendingPlacement {
                     batch,
@@ -184,12 +185,12 @@ impl Applier<'_> {
         key: &JobKey,
         plan: &'p Plan,
     ) -> (BTreeMap<AllocationId, &'p AllocationStop>, BTreeMap<AllocationId, &'p AllocationPreemption>) {
-        let is_of_job =
+        let belongs_to_job =
             |allocation: &Arc<Allocation>| allocation.job_id == key.id && allocation.namespace == key.namespace;
         let stops = plan
             .stops
             .iter()
-            .filter(|stop| self.state.allocations.get(&stop.id).is_some_and(is_of_job))
+            .filter(|stop| self.state.allocations.get(&stop.id).is_some_and(belongs_to_job))
             .map(|stop| (stop.id, stop))
             .collect();
         let preemptions = plan
@@ -226,12 +227,14 @@ impl Applier<'_> {
         let mut seen = BTreeSet::new();
         for update in &plan.in_place {
             let Some(allocation) = self.state.allocations.get(&update.id) else { continue };
-            let is_of_job = allocation.job_id == key.id && allocation.namespace == key.namespace;
+            let belongs_to_job = allocation.job_id == key.id && allocation.namespace == key.namespace;
             let group = job.group(&allocation.task_group);
             let is_stopping = stops.contains_key(&update.id) || preemptions.contains_key(&update.id);
-            let (Some(group), true) = (group, is_of_job && !is_stopping && is_active(allocation)) else { continue };
+            let (Some(group), true) = (group, belongs_to_job && !is_stopping && is_active(allocation)) else {
+                continue;
+            };
             if seen.insert(update.id) {
-                let footprint = update.resources.as_ref().map(|resources| Footprint::of_group(resources, group));
+                let footprint = update.resources.as_ref().map(|resources| Footprint::for_group(resources, group));
                 node_plans.entry(allocation.node_id).or_default().in_place.push((update, footprint));
             }
         }
@@ -264,14 +267,14 @@ impl Applier<'_> {
 
     /// Cancels the stops of allocations whose successors were rejected, so that they keep serving and keep their disks.
     /// Returns whether that took back resources that the plan had released, so that other placements must be rechecked.
-    fn keep_replaced(
+    fn cancel_stops_for_rejected(
         &self,
         pending: &[PendingPlacement<'_>],
         rejected: &BTreeSet<NodeId>,
         stops: &mut BTreeMap<AllocationId, &AllocationStop>,
         node_plans: &mut BTreeMap<NodeId, NodePlan<'_>>,
     ) -> bool {
-        let mut counted_on = false;
+        let mut resources_reclaimed = false;
         for entry in pending.iter().filter(|entry| rejected.contains(&entry.placement.node_id)) {
             let previous = entry.placement.previous;
             // A lost allocation is lost whether or not it has a successor.
@@ -281,10 +284,10 @@ impl Applier<'_> {
             stops.remove(&previous);
             let node = self.state.allocations.get(&previous).map(|found| found.node_id);
             if let Some(node_plan) = node.and_then(|node| node_plans.get_mut(&node)) {
-                counted_on |= node_plan.released.remove(&previous);
+                resources_reclaimed |= node_plan.released.remove(&previous);
             }
         }
-        counted_on
+        resources_reclaimed
     }
 
     /// Whether a node's part of the plan fits on that node.
@@ -303,11 +306,11 @@ impl Applier<'_> {
         // Servers of the first command set do not support host volumes, and every server must reach the same result.
         if let Some(job) = job.filter(|_| self.state.command_set >= CommandSet::SECOND) {
             let placements = node_plan.placement_indexes.iter().filter_map(|position| pending.get(*position));
-            if !self.host_volumes_admit(job, node, placements, &node_plan.released) {
+            if !self.host_volumes_allow(job, node, placements, &node_plan.released) {
                 return false;
             }
         }
-        if !node_plan.placement_indexes.is_empty() && !takes_allocations(&record.node) {
+        if !node_plan.placement_indexes.is_empty() && !accepts_allocations(&record.node) {
             return false;
         }
         if let ([only], true, true) =
@@ -315,39 +318,39 @@ impl Applier<'_> {
         {
             return pending
                 .get(*only)
-                .is_some_and(|entry| record.usage.fits(&record.capacity, &entry.footprint).is_ok());
+                .is_some_and(|entry| record.usage.check_fit(&record.capacity, &entry.footprint).is_ok());
         }
         let mut usage = record.usage.clone();
         for id in &node_plan.released {
             if let Some(allocation) = self.state.allocations.get(id)
                 && self.state.holds_resources(allocation)
             {
-                usage.subtract(&Footprint::of(&allocation.allocated_resources));
+                usage.subtract(&Footprint::from_resources(&allocation.allocated_resources));
             }
         }
         for (update, footprint) in &node_plan.in_place {
             let (Some(footprint), Some(allocation)) = (footprint, self.state.allocations.get(&update.id)) else {
                 continue;
             };
-            let held = Footprint::of(&allocation.allocated_resources);
-            if !self.state.holds_resources(allocation) || Footprint::same(&held, footprint) {
+            let current_footprint = Footprint::from_resources(&allocation.allocated_resources);
+            if !self.state.holds_resources(allocation) || Footprint::same_resources(&current_footprint, footprint) {
                 continue;
             }
-            usage.subtract(&held);
-            if usage.fits(&record.capacity, footprint).is_err() {
+            usage.subtract(&current_footprint);
+            if usage.check_fit(&record.capacity, footprint).is_err() {
                 return false;
             }
             usage.add(footprint);
         }
         node_plan.placement_indexes.iter().filter_map(|position| pending.get(*position)).all(|entry| {
-            let fits = usage.fits(&record.capacity, &entry.footprint).is_ok();
+            let fits = usage.check_fit(&record.capacity, &entry.footprint).is_ok();
             usage.add(&entry.footprint);
             fits
         })
     }
 
     #[expect(clippy::too_many_arguments, reason = "the only caller destructures one plan into these")]
-    fn commit(
+    fn commit_plan(
         &mut self,
         plan: &Plan,
         key: &JobKey,
@@ -364,15 +367,15 @@ impl Applier<'_> {
         if let (Some(deployment), true) = (&plan.deployment, job.is_some()) {
             self.put_deployment(deployment.clone());
         }
-        // `keep_replaced` has already removed the stops whose successors were rejected. The rest apply even on nodes
+        // `cancel_stops_for_rejected` has already removed the stops whose successors were rejected. The rest apply even on nodes
         // where nothing new fits, because the successor may be on another node.
         for stop in stops.values() {
-            self.stop(stop);
+            self.stop_allocation(stop);
             changed = true;
         }
         for (id, preemption) in preemptions {
             if node_of(self, id).is_some_and(|node| !rejected.contains(&node)) {
-                self.preempt(preemption);
+                self.preempt_allocation(preemption);
                 changed = true;
             }
         }
@@ -384,7 +387,7 @@ impl Applier<'_> {
             // it now.
             let resized = node_plan.in_place.iter().any(|(_, footprint)| footprint.is_some());
             if !node_plan.placement_indexes.is_empty() || resized {
-                node_plan.released.iter().for_each(|id| self.release(*id));
+                node_plan.released.iter().for_each(|id| self.release_resources(*id));
             }
             if let Some(job) = job {
                 for (update, footprint) in &node_plan.in_place {
@@ -402,12 +405,12 @@ impl Applier<'_> {
             self.place_all(plan, key, job, &placed);
         }
         for update in &plan.deployment_updates {
-            self.update_deployment(update);
+            self.update_deployment_status(update);
         }
         if changed {
             let index = self.index;
             self.record_mut(key).last_plan_index = index;
-            self.touch(key);
+            self.touch_job(key);
         }
     }
 }
@@ -417,6 +420,6 @@ fn is_active(allocation: &Allocation) -> bool {
     super::allocations::is_live(allocation)
 }
 
-fn placements(plan: &Plan) -> impl Iterator<Item = &Placement> {
+fn all_placements(plan: &Plan) -> impl Iterator<Item = &Placement> {
     plan.placements.iter().flat_map(|batch| &batch.placements)
 }

@@ -11,12 +11,12 @@ use crate::table::jobs::JobRecord;
 impl Applier<'_> {
     /// Returns a job's record, creating it if necessary.
     pub(crate) fn record_mut(&mut self, key: &JobKey) -> &mut JobRecord {
-        let number = &mut self.state.next_number;
+        let next_record_id = &mut self.state.next_record_id;
         match self.state.jobs.entry(key.clone()) {
             Entry::Occupied(entry) => Arc::make_mut(entry.into_mut()),
             Entry::Vacant(entry) => {
-                let record = JobRecord { number: *number, ..JobRecord::default() };
-                *number += 1;
+                let record = JobRecord { record_id: *next_record_id, ..JobRecord::default() };
+                *next_record_id += 1;
                 Arc::make_mut(entry.insert(Arc::new(record)))
             }
         }

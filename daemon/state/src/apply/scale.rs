@@ -20,13 +20,13 @@ impl Applier<'_> {
             command;
         let key = JobKey::new(&namespace, &id);
         let Some(job) = self.state.jobs.get(&key).and_then(|record| record.job.clone()) else {
-            return jobs::not_found("job", &id);
+            return jobs::not_found_response("job", &id);
         };
-        if let Err(refused) = jobs::enforce(Some(&job), enforce_index) {
+        if let Err(refused) = jobs::check_modify_index(Some(&job), enforce_index) {
             return Response::Refused(refused);
         }
         let Some(position) = job.task_groups.iter().position(|candidate| candidate.name == group) else {
-            return jobs::not_found("task group", &group);
+            return jobs::not_found_response("task group", &group);
         };
         let previous_count = job.task_groups[position].count;
         let count = count.filter(|count| *count >= 0);
@@ -38,7 +38,7 @@ impl Applier<'_> {
                 scaled.submit_time = submit_time;
             }
             self.put_derived_version(&key, scaled, &job, tracked_versions);
-            self.event(EventKind::JobRegistered, Subject::Job(key.clone()));
+            self.emit_event(EventKind::JobRegistered, Subject::Job(key.clone()));
         }
         let event = ScalingEvent {
             count: if changed { count } else { event.count },
@@ -49,16 +49,16 @@ impl Applier<'_> {
             ..event
         };
         self.record_scaling_event(&key, group, event);
-        self.evaluations(evaluation);
+        self.upsert_evaluations(evaluation);
         self.job_response(&key, changed)
     }
 
     fn record_scaling_event(&mut self, key: &JobKey, group: Text, event: ScalingEvent) {
         let Some(record) = self.existing_record_mut(key) else { return };
-        let events = Arc::make_mut(record.scaling.entry(group).or_default());
+        let events = Arc::make_mut(record.scaling_events.entry(group).or_default());
         events.insert(0, event);
         events.truncate(MAX_SCALING_EVENTS);
-        self.table(Table::Scaling);
-        self.touch(key).job = true;
+        self.mark_table_changed(Table::Scaling);
+        self.touch_job(key).job = true;
     }
 }

@@ -26,9 +26,9 @@ impl Applier<'_> {
             instance.job_id = allocation.job_id.clone();
             instance.datacenter = datacenter.clone().unwrap_or(instance.datacenter);
             (instance.create_index, instance.modify_index) = (self.index, self.index);
-            desired.insert((ServiceKey::of(&instance), instance.id.clone()), instance);
+            desired.insert((ServiceKey::for_instance(&instance), instance.id.clone()), instance);
         }
-        let old = self.state.services.of_allocation(allocation.id).to_vec();
+        let old = self.state.services.rows_by_allocation(allocation.id).to_vec();
         for row in old {
             let instance_key = ((**row.key()).clone(), row.id.clone());
             let Some(instance) = desired.get_mut(&instance_key) else {
@@ -59,10 +59,10 @@ impl Applier<'_> {
         let keys = [ServiceKey::nomad(namespace, name), ServiceKey::consul(name)];
         let found = keys
             .iter()
-            .flat_map(|key| self.state.services.named(key))
+            .flat_map(|key| self.state.services.rows_by_service(key))
             .find(|row| row.id == *id && row.common().namespace == *namespace)
             .cloned();
-        let Some(row) = found else { return jobs::not_found("service registration", id) };
+        let Some(row) = found else { return jobs::not_found_response("service registration", id) };
         self.deregister_service(&row);
         self.ok()
     }
@@ -75,7 +75,8 @@ impl Applier<'_> {
             return;
         }
         let state = &*self.state;
-        let rows = state.allocations_by_node(id).flat_map(|allocation| state.services.of_allocation(allocation.id));
+        let rows =
+            state.allocations_by_node(id).flat_map(|allocation| state.services.rows_by_allocation(allocation.id));
         let keys: BTreeSet<_> = rows.map(|row| row.key().clone()).collect();
         keys.iter().for_each(|key| self.service_changed(key));
     }
@@ -88,10 +89,10 @@ impl Applier<'_> {
 
     fn service_changed(&mut self, key: &ServiceKey) {
         self.state.services.mark_changed(key, self.index);
-        self.changed_in(Table::Services, WatchKey::Service(key.clone()));
+        self.mark_changed(Table::Services, WatchKey::Service(key.clone()));
     }
 
     fn service_event(&mut self, kind: EventKind, instance: ServiceInstance) {
-        self.event_with(kind, Subject::Service(instance.id.clone()), Payload::Service(Arc::new(instance)));
+        self.emit_event_with_payload(kind, Subject::Service(instance.id.clone()), Payload::Service(Arc::new(instance)));
     }
 }

@@ -15,7 +15,7 @@ use crate::table::by_prefix;
 use crate::table::settings::{BUILT_IN_POOLS, DEFAULT_NAMESPACE};
 use crate::watch::Table;
 
-fn in_use(kind: &str, id: &Text, reason: &str) -> Response {
+fn in_use_response(kind: &str, id: &Text, reason: &str) -> Response {
     Response::Refused(Refused::InUse { kind: kind.into(), id: id.clone(), reason: reason.into() })
 }
 
@@ -24,9 +24,9 @@ impl Applier<'_> {
         let SchedulerConfigurationSet { mut config, check_index } = command;
         let found = self.state.scheduler_configuration.modify_index;
         if let Some(expected) = check_index.filter(|expected| *expected != found) {
-            return Response::Refused(Refused::Changed {
+            return Response::Refused(Refused::IndexMismatch {
                 kind: "scheduler configuration".into(),
-                wanted: expected,
+                expected,
                 found,
             });
         }
@@ -36,7 +36,7 @@ impl Applier<'_> {
         };
         config.modify_index = self.index;
         self.state.scheduler_configuration = Arc::new(config);
-        self.table(Table::SchedulerConfiguration);
+        self.mark_table_changed(Table::SchedulerConfiguration);
         self.ok()
     }
 
@@ -45,9 +45,9 @@ impl Applier<'_> {
         let old = self.state.autopilot_configuration.as_deref();
         let found = old.map_or(0, |old| old.modify_index);
         if let Some(expected) = check_index.filter(|expected| *expected != found) {
-            return Response::Refused(Refused::Changed {
+            return Response::Refused(Refused::IndexMismatch {
                 kind: "autopilot configuration".into(),
-                wanted: expected,
+                expected,
                 found,
             });
         }
@@ -67,7 +67,7 @@ impl Applier<'_> {
                 self.state.namespaces.get(&name).map_or(self.index, |namespace| namespace.create_index);
             namespace.modify_index = self.index;
             self.state.namespaces.insert(name, Arc::new(namespace));
-            self.table(Table::Namespaces);
+            self.mark_table_changed(Table::Namespaces);
         }
         self.ok()
     }
@@ -75,26 +75,26 @@ impl Applier<'_> {
     pub(crate) fn namespace_delete(&mut self, command: &NamespaceDelete) -> Response {
         for name in &command.names {
             if name == DEFAULT_NAMESPACE {
-                return in_use("namespace", name, "it is built in");
+                return in_use_response("namespace", name, "it is built in");
             }
             if !self.state.namespaces.contains_key(name) {
-                return jobs::not_found("namespace", name);
+                return jobs::not_found_response("namespace", name);
             }
-            if self.state.jobs_in(name).any(|job| job.status != JobStatus::Dead) {
-                return in_use("namespace", name, "it has jobs that are not dead");
+            if self.state.jobs_in_namespace(name).any(|job| job.status != JobStatus::Dead) {
+                return in_use_response("namespace", name, "it has jobs that are not dead");
             }
             if self.state.variables_by_prefix(name, "").next().is_some() {
-                return in_use("namespace", name, "it has variables");
+                return in_use_response("namespace", name, "it has variables");
             }
             if by_prefix(&self.state.csi_volumes, name, "").next().is_some()
                 || by_prefix(&self.state.host_volumes, name, "").next().is_some()
             {
-                return in_use("namespace", name, "it has volumes");
+                return in_use_response("namespace", name, "it has volumes");
             }
         }
         for name in &command.names {
             self.state.namespaces.remove(name);
-            self.table(Table::Namespaces);
+            self.mark_table_changed(Table::Namespaces);
         }
         self.ok()
     }
@@ -108,8 +108,8 @@ impl Applier<'_> {
             pool.create_index = self.state.node_pools.get(&name).map_or(self.index, |pool| pool.create_index);
             pool.modify_index = self.index;
             self.state.node_pools.insert(name.clone(), Arc::new(pool));
-            self.table(Table::NodePools);
-            self.event(EventKind::NodePoolUpserted, Subject::NodePool(name));
+            self.mark_table_changed(Table::NodePools);
+            self.emit_event(EventKind::NodePoolUpserted, Subject::NodePool(name));
         }
         self.ok()
     }
@@ -117,22 +117,26 @@ impl Applier<'_> {
     pub(crate) fn node_pool_delete(&mut self, command: &NodePoolDelete) -> Response {
         for name in &command.names {
             if BUILT_IN_POOLS.iter().any(|(built_in, _)| name == built_in) {
-                return in_use("node pool", name, "it is built in");
+                return in_use_response("node pool", name, "it is built in");
             }
             if !self.state.node_pools.contains_key(name) {
-                return jobs::not_found("node pool", name);
+                return jobs::not_found_response("node pool", name);
             }
             if self.state.nodes().any(|node| node.node_pool == *name) {
-                return in_use("node pool", name, "it has nodes");
+                return in_use_response("node pool", name, "it has nodes");
             }
             if self.state.jobs().any(|job| job.node_pool == *name && job.status != JobStatus::Dead) {
-                return in_use("node pool", name, "it has jobs that are not dead");
+                return in_use_response("node pool", name, "it has jobs that are not dead");
             }
         }
         for name in &command.names {
             let Some(pool) = self.state.node_pools.remove(name) else { continue };
-            self.table(Table::NodePools);
-            self.event_with(EventKind::NodePoolDeleted, Subject::NodePool(name.clone()), Payload::NodePool(pool));
+            self.mark_table_changed(Table::NodePools);
+            self.emit_event_with_payload(
+                EventKind::NodePoolDeleted,
+                Subject::NodePool(name.clone()),
+                Payload::NodePool(pool),
+            );
         }
         self.ok()
     }
@@ -141,7 +145,7 @@ impl Applier<'_> {
         let mut key = command.key;
         let id = key.meta.key_id;
         if id.is_none() {
-            return Response::Refused(Refused::State("a root key without an ID cannot be stored".into()));
+            return Response::Refused(Refused::InvalidState("a root key without an ID cannot be stored".into()));
         }
         key.meta.create_index = self.state.root_keys.get(&id).map_or(self.index, |key| key.meta.create_index);
         key.meta.modify_index = self.index;
@@ -163,36 +167,36 @@ impl Applier<'_> {
             }
         }
         self.state.root_keys.insert(id, Arc::new(key));
-        self.table(Table::RootKeys);
+        self.mark_table_changed(Table::RootKeys);
         self.ok()
     }
 
     pub(crate) fn root_key_delete(&mut self, command: &RootKeyDelete) -> Response {
         let Some(key) = self.state.root_keys.get(&command.id) else {
-            return jobs::not_found("root key", &command.id.to_string().into());
+            return jobs::not_found_response("root key", &command.id.to_string().into());
         };
         if key.meta.state == "active" {
-            return in_use("root key", &command.id.to_string().into(), "it is the active one");
+            return in_use_response("root key", &command.id.to_string().into(), "it is the active one");
         }
         if self.state.root_keys_in_use().contains(&command.id) {
             let reason = "it still encrypts variables, volume secrets or KV values; run `nomadctl operator root keyring rotate -full`";
-            return in_use("root key", &command.id.to_string().into(), reason);
+            return in_use_response("root key", &command.id.to_string().into(), reason);
         }
         self.state.root_keys.remove(&command.id);
-        self.table(Table::RootKeys);
+        self.mark_table_changed(Table::RootKeys);
         self.ok()
     }
 
-    pub(crate) fn cluster_id(&mut self, command: ClusterIdSet) -> Response {
+    pub(crate) fn cluster_id_set(&mut self, command: ClusterIdSet) -> Response {
         if self.state.cluster.is_none() {
             self.state.cluster = Some(Arc::new(command));
-            self.table(Table::Cluster);
+            self.mark_table_changed(Table::Cluster);
         }
         self.ok()
     }
 
     pub(crate) fn command_set_raise(&mut self, command: &CommandSetRaise) -> Response {
-        let set = CommandSet::of(command.set);
+        let set = CommandSet::from_number(command.set);
         if self.state.command_set < CommandSet::SECOND && set >= CommandSet::SECOND {
             self.state.second_set_index = self.index;
         }

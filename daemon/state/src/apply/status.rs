@@ -6,11 +6,11 @@ use nomadd_model::{Job, JobStatus, JobSummary, JobType};
 
 use super::Applier;
 use crate::key::JobKey;
-use crate::table::children::child_count;
+use crate::table::children::child_counter_mut;
 use crate::table::jobs::JobRecord;
 
 /// The status that follows from a job's counts.
-fn status_of(job: &Job, record: &JobRecord) -> JobStatus {
+fn compute_status(job: &Job, record: &JobRecord) -> JobStatus {
     if job.kind == JobType::System || (crate::is_parent(job) && !(job.dispatched && job.stop)) {
         return if job.stop { JobStatus::Dead } else { JobStatus::Running };
     }
@@ -36,7 +36,7 @@ impl Applier<'_> {
     pub(crate) fn update_status(&mut self, key: &JobKey) -> bool {
         let Some(record) = self.state.jobs.get(key) else { return false };
         let Some(job) = &record.job else { return false };
-        let status = status_of(job, record);
+        let status = compute_status(job, record);
         if status == job.status {
             return false;
         }
@@ -44,7 +44,7 @@ impl Applier<'_> {
         let index = self.index;
         // Only an unfinished job counts as a dependent.
         let dependent = crate::has_dependencies(job).then(|| Arc::clone(job));
-        self.change_current(key, |job| {
+        self.update_current_version(key, |job| {
             job.status = status;
             job.modify_index = index;
         });
@@ -54,43 +54,43 @@ impl Applier<'_> {
         }
         if !parent.is_empty() {
             let parent = JobKey { namespace: key.namespace.clone(), id: parent };
-            self.count_child(&parent, Some(old), Some(status));
+            self.update_child_counts(&parent, Some(old), Some(status));
         }
         true
     }
 
     /// Changes the current version of a job in place.
-    pub(crate) fn change_current(&mut self, key: &JobKey, change: impl FnOnce(&mut Job)) {
+    pub(crate) fn update_current_version(&mut self, key: &JobKey, change: impl FnOnce(&mut Job)) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(current) = record.job.take() else { return };
         // The version list holds the same `Arc`. Release it first to avoid a copy.
-        let listed = record.versions.first().is_some_and(|first| Arc::ptr_eq(first, &current));
-        if listed {
+        let is_in_versions = record.versions.first().is_some_and(|first| Arc::ptr_eq(first, &current));
+        if is_in_versions {
             record.versions.remove(0);
         }
         let mut job = current;
         change(Arc::make_mut(&mut job));
-        if listed {
+        if is_in_versions {
             record.versions.insert(0, job.clone());
         }
         record.job = Some(job);
     }
 
     /// Updates a parent's summary when a child is added, is removed or changes status.
-    pub(crate) fn count_child(&mut self, parent: &JobKey, old: Option<JobStatus>, new: Option<JobStatus>) {
+    pub(crate) fn update_child_counts(&mut self, parent: &JobKey, old: Option<JobStatus>, new: Option<JobStatus>) {
         let index = self.index;
         let Some(record) = self.existing_record_mut(parent) else { return };
         let Some(summary) = &mut record.summary else { return };
         let summary: &mut JobSummary = Arc::make_mut(summary);
         let children = summary.children.get_or_insert_default();
         if let Some(status) = old {
-            let count = child_count(children, status);
+            let count = child_counter_mut(children, status);
             *count = (*count - 1).max(0);
         }
         if let Some(status) = new {
-            *child_count(children, status) += 1;
+            *child_counter_mut(children, status) += 1;
         }
         summary.modify_index = index;
-        self.touch(parent).summary = true;
+        self.touch_job(parent).summary = true;
     }
 }

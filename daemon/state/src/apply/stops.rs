@@ -8,12 +8,12 @@ use crate::usage::Footprint;
 
 /// The number of status changes retained per allocation. A node with a poor connection can disconnect thousands of
 /// times a year, and only the latest changes are read.
-const MAX_STATES: usize = 10;
+const MAX_ALLOC_STATES: usize = 10;
 
 impl Applier<'_> {
-    pub(crate) fn stop(&mut self, stop: &AllocationStop) {
+    pub(crate) fn stop_allocation(&mut self, stop: &AllocationStop) {
         let (index, now) = (self.index, self.now);
-        let changed = self.change_allocation(stop.id, None, |allocation| {
+        let changed = self.update_allocation(stop.id, None, |allocation| {
             if stop.desired_status.is_terminal() {
                 allocation.desired_status = stop.desired_status;
             }
@@ -22,8 +22,8 @@ impl Applier<'_> {
             }
             // A terminal status that the client reported while the plan was being computed takes precedence.
             if let Some(status) = stop.client_status.filter(|_| !allocation.client_status.is_terminal()) {
-                let surplus = (allocation.alloc_states.len() + 1).saturating_sub(MAX_STATES);
-                allocation.alloc_states.drain(..surplus);
+                let excess = (allocation.alloc_states.len() + 1).saturating_sub(MAX_ALLOC_STATES);
+                allocation.alloc_states.drain(..excess);
                 allocation.alloc_states.push(AllocState {
                     field: "client_status".to_owned(),
                     time: now,
@@ -44,13 +44,13 @@ impl Applier<'_> {
             allocation.modify_time = now.unix_nanos();
         });
         if changed {
-            self.event(EventKind::PlanResult, Subject::Allocation(stop.id));
+            self.emit_event(EventKind::PlanResult, Subject::Allocation(stop.id));
         }
     }
 
-    pub(crate) fn preempt(&mut self, preemption: &AllocationPreemption) {
+    pub(crate) fn preempt_allocation(&mut self, preemption: &AllocationPreemption) {
         let (index, now) = (self.index, self.now);
-        let changed = self.change_allocation(preemption.id, None, |allocation| {
+        let changed = self.update_allocation(preemption.id, None, |allocation| {
             allocation.desired_status = DesiredStatus::Evict;
             allocation.desired_description = format!("Preempted by alloc ID {}", preemption.by).into();
             allocation.preempted_by_allocation = preemption.by;
@@ -59,7 +59,7 @@ impl Applier<'_> {
             allocation.modify_time = now.unix_nanos();
         });
         if changed {
-            self.event(EventKind::PlanResult, Subject::Allocation(preemption.id));
+            self.emit_event(EventKind::PlanResult, Subject::Allocation(preemption.id));
         }
     }
 
@@ -90,8 +90,8 @@ impl Applier<'_> {
         new.modify_index = self.index;
         new.alloc_modify_index = self.index;
         new.modify_time = self.now.unix_nanos();
-        self.count_health(Some(&old), &new);
+        self.update_health_counts(Some(&old), &new);
         self.put_allocation(Some(old), new, footprint);
-        self.event(EventKind::PlanResult, Subject::Allocation(update.id));
+        self.emit_event(EventKind::PlanResult, Subject::Allocation(update.id));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn empty_summary(job: &Job, index: u64) -> JobSummary {
 }
 
 /// Adds the groups of a new job version. Counts of removed groups are kept.
-pub(crate) fn extend(summary: &mut JobSummary, job: &Job, index: u64) {
+pub(crate) fn add_groups(summary: &mut JobSummary, job: &Job, index: u64) {
     for group in &job.task_groups {
         summary.summary.entry(group.name.clone()).or_default();
     }
@@ -34,7 +34,7 @@ pub(crate) fn extend(summary: &mut JobSummary, job: &Job, index: u64) {
     summary.modify_index = index;
 }
 
-fn counter(group: &mut TaskGroupSummary, status: ClientStatus) -> &mut i64 {
+fn counter_for_status(group: &mut TaskGroupSummary, status: ClientStatus) -> &mut i64 {
     match status {
         ClientStatus::Pending => &mut group.starting,
         ClientStatus::Running => &mut group.running,
@@ -46,10 +46,10 @@ fn counter(group: &mut TaskGroupSummary, status: ClientStatus) -> &mut i64 {
 }
 
 /// Counts a new or changed allocation, and returns whether a count changed. Deleted allocations stay counted.
-pub(crate) fn count(record: &mut JobRecord, old: Option<&Allocation>, new: &Allocation, index: u64) -> bool {
+pub(crate) fn count_allocation(record: &mut JobRecord, old: Option<&Allocation>, new: &Allocation, index: u64) -> bool {
     // An allocation that is adopted by a new job of the same name is not yet in that job's summary.
-    let counted = old.filter(|old| old.job_create_index == new.job_create_index);
-    let status = counted.map(|old| old.client_status);
+    let already_counted = old.filter(|old| old.job_create_index == new.job_create_index);
+    let status = already_counted.map(|old| old.client_status);
     if status == Some(new.client_status) {
         return false;
     }
@@ -59,12 +59,12 @@ pub(crate) fn count(record: &mut JobRecord, old: Option<&Allocation>, new: &Allo
     }
     let summary = Arc::make_mut(summary);
     let Some(group) = summary.summary.get_mut(&new.task_group) else { return false };
-    *counter(group, new.client_status) += 1;
+    *counter_for_status(group, new.client_status) += 1;
     match status {
         None if old.is_none() => group.queued = (group.queued - 1).max(0),
         None | Some(ClientStatus::Failed | ClientStatus::Complete) => {}
         Some(status) => {
-            let count = counter(group, status);
+            let count = counter_for_status(group, status);
             *count = (*count - 1).max(0);
         }
     }
@@ -74,7 +74,7 @@ pub(crate) fn count(record: &mut JobRecord, old: Option<&Allocation>, new: &Allo
 
 impl Applier<'_> {
     /// Copies an evaluation's queued counts to the summary.
-    pub(crate) fn count_queued(&mut self, key: &JobKey, evaluation: &Evaluation) {
+    pub(crate) fn update_queued_counts(&mut self, key: &JobKey, evaluation: &Evaluation) {
         if evaluation.queued_allocations.is_empty() {
             return;
         }
@@ -92,29 +92,32 @@ impl Applier<'_> {
             counts.queued = queued(group);
         }
         summary.modify_index = index;
-        self.touch(key).summary = true;
+        self.touch_job(key).summary = true;
     }
 
     /// Recomputes every summary from the stored allocations.
     pub(crate) fn summaries_reconcile(&mut self) -> Response {
         let keys: Vec<JobKey> = self.state.jobs.keys().cloned().collect();
         for key in keys {
-            self.reconcile(&key);
+            self.reconcile_summary(&key);
         }
         self.ok()
     }
 
-    fn reconcile(&mut self, key: &JobKey) {
+    fn reconcile_summary(&mut self, key: &JobKey) {
         let Some(record) = self.state.jobs.get(key) else { return };
         let Some(job) = &record.job else { return };
         let mut summary = empty_summary(job, self.index);
-        let mut counted: BTreeMap<Text, TaskGroupSummary> = BTreeMap::new();
+        let mut counts_by_group: BTreeMap<Text, TaskGroupSummary> = BTreeMap::new();
         for allocation in self.state.allocations_by_job(&key.namespace, &key.id) {
             if allocation.job_create_index == job.create_index {
-                *counter(counted.entry(allocation.task_group.clone()).or_default(), allocation.client_status) += 1;
+                *counter_for_status(
+                    counts_by_group.entry(allocation.task_group.clone()).or_default(),
+                    allocation.client_status,
+                ) += 1;
             }
         }
-        for (name, mut group) in counted {
+        for (name, mut group) in counts_by_group {
             group.queued = record
                 .summary
                 .as_ref()
@@ -131,6 +134,6 @@ impl Applier<'_> {
         if let Some(record) = self.existing_record_mut(key) {
             record.summary = Some(Arc::new(summary));
         }
-        self.touch(key).summary = true;
+        self.touch_job(key).summary = true;
     }
 }

@@ -37,7 +37,7 @@ impl Applier<'_> {
     pub(crate) fn variable_lock_acquire(&mut self, command: VariableLockAcquire) -> Result<Response, Refused> {
         let VariableLockAcquire { namespace, path, items, lock } = command;
         if lock.id.is_empty() {
-            return Err(Refused::State("a lock needs an ID".into()));
+            return Err(Refused::InvalidState("a lock needs an ID".into()));
         }
         let key = JobKey { namespace, id: path };
         self.check_sealed(&key.namespace, items.as_ref())?;
@@ -48,7 +48,8 @@ impl Applier<'_> {
     pub(crate) fn variable_lock_release(&mut self, command: VariableLockRelease) -> Result<Response, Refused> {
         let VariableLockRelease { namespace, path, lock_id } = command;
         let key = JobKey { namespace, id: path };
-        let old = self.check_variable(&key, None, &lock_id)?.ok_or_else(|| jobs::missing("variable", &key.id))?;
+        let old =
+            self.check_variable(&key, None, &lock_id)?.ok_or_else(|| jobs::not_found_error("variable", &key.id))?;
         if old.meta.lock.is_none() {
             return Err(Refused::Conflict(format!("variable {:?} is not locked", key.id).into()));
         }
@@ -65,7 +66,7 @@ impl Applier<'_> {
                 && stored.meta.modify_index == entry.modify_index
             {
                 Arc::make_mut(stored).items = Some(entry.sealed);
-                self.table(Table::Variables);
+                self.mark_table_changed(Table::Variables);
                 count += 1;
             }
         }
@@ -74,7 +75,7 @@ impl Applier<'_> {
                 && stored.volume.modify_index == entry.modify_index
             {
                 Arc::make_mut(stored).secrets = Some(entry.sealed);
-                self.table(Table::CsiVolumes);
+                self.mark_table_changed(Table::CsiVolumes);
                 count += 1;
             }
         }
@@ -83,7 +84,7 @@ impl Applier<'_> {
                 && stored.modify_index == entry.modify_index
             {
                 Arc::make_mut(stored).value = entry.sealed;
-                self.table(Table::Kv);
+                self.mark_table_changed(Table::Kv);
                 count += 1;
             }
         }
@@ -92,13 +93,13 @@ impl Applier<'_> {
 
     /// Checks that the namespace exists, and that the ciphertext could be decrypted again.
     pub(crate) fn check_sealed(&self, namespace: &str, sealed: Option<&Sealed>) -> Result<(), Refused> {
-        self.state.namespace(namespace).ok_or_else(|| jobs::missing("namespace", namespace))?;
+        self.state.namespace(namespace).ok_or_else(|| jobs::not_found_error("namespace", namespace))?;
         sealed.map_or(Ok(()), |sealed| self.check_root_key(sealed))
     }
 
     pub(crate) fn check_root_key(&self, sealed: &Sealed) -> Result<(), Refused> {
         let id = sealed.key_id;
-        self.state.root_key(id).map(drop).ok_or_else(|| jobs::missing("root key", &id.to_string()))
+        self.state.root_key(id).map(drop).ok_or_else(|| jobs::not_found_error("root key", &id.to_string()))
     }
 
     /// Returns the current variable, unless its lock or its index forbids the change.
@@ -145,7 +146,11 @@ impl Applier<'_> {
     fn variable_changed(&mut self, key: JobKey, meta: &VariableMetadata, deleted: bool) {
         // The ID of a lock is its holder's credential, so events leave the lock out.
         let meta = Arc::new(VariableMetadata { lock: None, ..meta.clone() });
-        self.changed_in(Table::Variables, WatchKey::Variable(key.clone()));
-        self.event_with(EventKind::VariableUpdated, Subject::Variable(key), Payload::Variable { meta, deleted });
+        self.mark_changed(Table::Variables, WatchKey::Variable(key.clone()));
+        self.emit_event_with_payload(
+            EventKind::VariableUpdated,
+            Subject::Variable(key),
+            Payload::Variable { meta, deleted },
+        );
     }
 }

@@ -14,13 +14,13 @@ use crate::table::jobs::JobRecord;
 /// The default number of versions to retain.
 const DEFAULT_TRACKED_VERSIONS: usize = 6;
 
-/// Makes a job the current version of its record, and trims the history. If `tracked` is 0, the limit is unchanged.
-pub(crate) fn push(record: &mut JobRecord, job: Job, tracked: u64) {
+/// Makes a job the current version of its record, and trims the history. If `tracked_versions` is 0, the limit is unchanged.
+pub(crate) fn push(record: &mut JobRecord, job: Job, tracked_versions: u64) {
     let job = Arc::new(job);
     record.versions.insert(0, job.clone());
     record.job = Some(job);
-    if tracked > 0 {
-        record.tracked_versions = tracked;
+    if tracked_versions > 0 {
+        record.tracked_versions = tracked_versions;
     }
     trim(record);
 }
@@ -42,12 +42,12 @@ fn trim(record: &mut JobRecord) {
         let mut oldest_first = untagged.into_iter().rev().filter(|position| *position > 0);
         let Some(oldest) = oldest_first.next() else { return };
         let victim = if newest_stable == Some(oldest) { oldest_first.next().unwrap_or(oldest) } else { oldest };
-        forget(record, victim);
+        untrack(record, victim);
     }
 }
 
 /// Stops tracking a version; allocations that refer to it keep it readable.
-fn forget(record: &mut JobRecord, position: usize) {
+fn untrack(record: &mut JobRecord, position: usize) {
     let job = record.versions.remove(position);
     record.submissions.remove(&job.version);
     if let Some(pin) = record.pins.get_mut(&(job.create_index, job.version)) {
@@ -56,9 +56,9 @@ fn forget(record: &mut JobRecord, position: usize) {
 }
 
 /// Stops tracking every version (the job is purged).
-pub(crate) fn forget_all(record: &mut JobRecord) {
+pub(crate) fn untrack_all(record: &mut JobRecord) {
     while !record.versions.is_empty() {
-        forget(record, 0);
+        untrack(record, 0);
     }
 }
 
@@ -86,7 +86,7 @@ impl Applier<'_> {
     pub(crate) fn job_stability(&mut self, command: &JobStability) -> Response {
         let key = JobKey::new(&command.namespace, &command.id);
         if self.set_stable(&key, None, command.version, command.stable) {
-            self.event(EventKind::JobRegistered, Subject::Job(key));
+            self.emit_event(EventKind::JobRegistered, Subject::Job(key));
             return self.ok();
         }
         Response::Refused(Refused::VersionNotFound { job: command.id.clone(), version: command.version })
@@ -94,7 +94,7 @@ impl Applier<'_> {
 
     /// Sets the stability of a tracked version, and returns whether the version exists.
     pub(crate) fn set_stable(&mut self, key: &JobKey, create_index: Option<u64>, version: u64, stable: bool) -> bool {
-        self.change_version(
+        self.update_version(
             key,
             |job| job.version == version && create_index.is_none_or(|index| index == job.create_index),
             |job| job.stable = stable,
@@ -117,18 +117,18 @@ impl Applier<'_> {
         let found = match tag {
             Some(mut tag) => {
                 if tagged_version(&tag.name).is_some_and(|tagged_version| tagged_version != version) {
-                    return Response::Refused(Refused::TagTaken { job: id, name: tag.name.into() });
+                    return Response::Refused(Refused::TagExists { job: id, name: tag.name.into() });
                 }
                 if tag.tagged_time == 0 {
                     tag.tagged_time = self.now.unix_nanos();
                 }
-                self.change_version(&key, |job| job.version == version, |job| job.version_tag = Some(tag))
+                self.update_version(&key, |job| job.version == version, |job| job.version_tag = Some(tag))
             }
             None => {
                 let Some(version) = tagged_version(&name) else {
                     return Response::Refused(Refused::NotFound { kind: "version tag".into(), id: name });
                 };
-                let found = self.change_version(&key, |job| job.version == version, |job| job.version_tag = None);
+                let found = self.update_version(&key, |job| job.version == version, |job| job.version_tag = None);
                 if let Some(record) = self.existing_record_mut(&key) {
                     trim(record);
                 }
@@ -139,7 +139,7 @@ impl Applier<'_> {
     }
 
     /// Modifies a tracked version, and returns whether it exists.
-    fn change_version(
+    fn update_version(
         &mut self,
         key: &JobKey,
         predicate: impl Fn(&Job) -> bool,
@@ -150,7 +150,7 @@ impl Applier<'_> {
         let Some(position) = record.versions.iter().position(|job| predicate(job)) else { return false };
         if position == 0 {
             // The current version is stored both in the list and as the record's job.
-            self.change_current(key, |job| {
+            self.update_current_version(key, |job| {
                 change(job);
                 job.modify_index = index;
             });
@@ -159,7 +159,7 @@ impl Applier<'_> {
             change(job);
             job.modify_index = index;
         }
-        self.touch(key).job = true;
+        self.touch_job(key).job = true;
         true
     }
 }

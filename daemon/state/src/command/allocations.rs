@@ -21,7 +21,7 @@ api_struct! {
         pub time: Time = "Time",
         /// The sequence number of the node's batch. The update is ignored after a batch with a higher number. Zero
         /// disables this check.
-        pub number: u64 = "Number",
+        pub sequence: u64 = "Number",
         /// All service instances of the allocation; if absent, they stay as they are.
         pub services: Option<Vec<ServiceInstance>> = "Services" [omit],
     }

@@ -18,20 +18,20 @@ pub enum DecodeError {
     Corrupt(#[source] rmp_serde::decode::Error),
     /// It has trailing bytes.
     #[error("a log entry has trailing bytes after its command")]
-    Trailing,
+    TrailingBytes,
 }
 
 impl Command {
     /// Encodes the command.
     pub fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-        let mut stored = Vec::new();
-        self.encode_into(&mut stored)?;
-        Ok(stored)
+        let mut buf = Vec::new();
+        self.encode_into(&mut buf)?;
+        Ok(buf)
     }
 
     /// Appends the encoded command to a buffer.
-    pub fn encode_into(&self, stored: &mut Vec<u8>) -> Result<(), rmp_serde::encode::Error> {
-        rmp_serde::encode::write_named(stored, self)
+    pub fn encode_into(&self, buf: &mut Vec<u8>) -> Result<(), rmp_serde::encode::Error> {
+        rmp_serde::encode::write_named(buf, self)
     }
 
     /// Decodes a command. Unknown fields are ignored; an unknown command is an error that names it.
@@ -45,7 +45,7 @@ impl Command {
         // Reading a marker fails only at the end of the input. Any other result means trailing bytes.
         match <()>::deserialize(&mut reader) {
             Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(command),
-            _ => Err(DecodeError::Trailing),
+            _ => Err(DecodeError::TrailingBytes),
         }
     }
 }
@@ -62,19 +62,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_may_follow_a_command() {
-        let stored = Command::Rehearsal(Default::default()).encode().unwrap();
-        assert!(Command::decode(&stored).is_ok());
+    fn rejects_trailing_bytes() {
+        let buf = Command::Rehearsal(Default::default()).encode().unwrap();
+        assert!(Command::decode(&buf).is_ok());
         // A nil, a truncated list, a number and a truncated string.
         for trailing_byte in [0xc0, 0x91, 7, 0xa5] {
-            let longer = [stored.as_slice(), &[trailing_byte]].concat();
-            assert!(matches!(Command::decode(&longer), Err(DecodeError::Trailing)), "{trailing_byte:x}");
+            let longer = [buf.as_slice(), &[trailing_byte]].concat();
+            assert!(matches!(Command::decode(&longer), Err(DecodeError::TrailingBytes)), "{trailing_byte:x}");
         }
-        assert!(matches!(Command::decode(&stored[..stored.len() - 1]), Err(DecodeError::Corrupt(_))));
+        assert!(matches!(Command::decode(&buf[..buf.len() - 1]), Err(DecodeError::Corrupt(_))));
     }
 
     #[test]
-    fn a_command_of_a_newer_release_is_named_and_not_skipped() {
+    fn unknown_command_error_names_the_command() {
         let bytes = rmp_serde::to_vec_named(&std::collections::BTreeMap::from([("JobTeleport", 7)])).unwrap();
         let error = Command::decode(&bytes).unwrap_err();
         assert!(matches!(&error, DecodeError::UnknownCommand { name } if name == "JobTeleport"), "{error}");
@@ -83,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_longer_entries_are_rejected() {
+    fn rejects_corrupt_and_overlong_entries() {
         let mut bytes = Command::Noop.encode().unwrap();
         assert_eq!(Command::decode(&bytes).unwrap(), Command::Noop);
         bytes.push(0);
-        assert!(matches!(Command::decode(&bytes), Err(DecodeError::Trailing)));
+        assert!(matches!(Command::decode(&bytes), Err(DecodeError::TrailingBytes)));
         assert!(matches!(Command::decode(&[0xc1, 3]), Err(DecodeError::Corrupt(_))));
     }
 }

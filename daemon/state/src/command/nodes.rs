@@ -48,7 +48,7 @@ api_struct! {
         pub mark_eligible: bool = "MarkEligible",
         /// If set, the command applies only while the node has this drain strategy. This keeps the drainer from
         /// completing a drain that an operator has just changed.
-        pub of: Option<DrainStrategy> = "Of",
+        pub expected_strategy: Option<DrainStrategy> = "Of",
         /// The drain metadata to store. Absent means unchanged.
         pub last_drain: Option<DrainMetadata> = "LastDrain",
         pub event: Option<NodeEvent> = "Event",

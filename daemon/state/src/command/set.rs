@@ -2,7 +2,7 @@
 //!
 //! Each release can apply all sets up to its own. The state stores the set that the cluster may use. The leader raises
 //! it (`CommandSetRaise`) once every server supports the next one, and rejects newer commands until then. `raft`
-//! compares `Command::since` with it both before proposing and before applying a command.
+//! compares `Command::required_set` with it both before proposing and before applying a command.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ impl CommandSet {
     pub const NEXT: Self = Self(Self::CURRENT.0 + 1);
 
     /// The set with a number from a message or snapshot. A release that predates command sets sends 0.
-    pub const fn of(number: u32) -> Self {
+    pub const fn from_number(number: u32) -> Self {
         if number == 0 { Self::FIRST } else { Self(number) }
     }
     /// Its number.
@@ -55,18 +55,18 @@ api_struct! {
 impl Command {
     /// The oldest command set that can apply this command. Every new command must be listed here, and every new field
     /// that changes behaviour must be checked here.
-    pub fn since(&self) -> CommandSet {
+    pub fn required_set(&self) -> CommandSet {
         match self {
-            Self::Batch(commands) => commands.iter().map(Self::since).max().unwrap_or(CommandSet::FIRST),
-            Self::CommandSetRaise(raise) => CommandSet::of(raise.set),
+            Self::Batch(commands) => commands.iter().map(Self::required_set).max().unwrap_or(CommandSet::FIRST),
+            Self::CommandSetRaise(raise) => CommandSet::from_number(raise.set),
             Self::Rehearsal(_) => CommandSet::NEXT,
             Self::JobRegister(register)
             | Self::DeploymentStatus(DeploymentStatusSet { revert: Some(register), .. })
             | Self::DeploymentAllocHealth(DeploymentAllocHealth { revert: Some(register), .. }) => {
-                job_since(&register.job)
+                job_required_set(&register.job)
             }
             Self::AllocationClientUpdate(command) => {
-                command.updates.iter().map(AllocationClientUpdate::since).max().unwrap_or(CommandSet::FIRST)
+                command.updates.iter().map(AllocationClientUpdate::required_set).max().unwrap_or(CommandSet::FIRST)
             }
             Self::RootKeyUpsert(command) if !command.key.rsa_public_key.0.is_empty() => CommandSet::SECOND,
             Self::AllocationDesiredTransition(command)
@@ -142,22 +142,22 @@ impl AllocationClientUpdate {
         self.services.take().is_some()
     }
 
-    fn since(&self) -> CommandSet {
+    fn required_set(&self) -> CommandSet {
         let mut events = self.task_states.values().flat_map(|task| &task.events);
-        let is_new = self.services.is_some() || events.any(|event| event.kind == TaskEventKind::Template);
-        if is_new { CommandSet::SECOND } else { CommandSet::FIRST }
+        let needs_second_set = self.services.is_some() || events.any(|event| event.kind == TaskEventKind::Template);
+        if needs_second_set { CommandSet::SECOND } else { CommandSet::FIRST }
     }
 }
 
 /// A server of the first set would drop a template's engine, a volume's `create` block and `depends_on` without noticing, and
 /// places no canaries.
-fn job_since(job: &Job) -> CommandSet {
-    let is_new = job.task_groups.iter().any(|group| {
+fn job_required_set(job: &Job) -> CommandSet {
+    let needs_second_set = job.task_groups.iter().any(|group| {
         group.update.as_ref().is_some_and(|update| update.canary > 0)
             || group.volumes.values().any(|volume| volume.create.is_some())
             || group.tasks.iter().flat_map(|task| &task.templates).any(|template| !template.engine.is_empty())
     });
-    if is_new || crate::has_dependencies(job) { CommandSet::SECOND } else { CommandSet::FIRST }
+    if needs_second_set || crate::has_dependencies(job) { CommandSet::SECOND } else { CommandSet::FIRST }
 }
 
 #[cfg(test)]
@@ -168,22 +168,26 @@ mod tests {
     use crate::State;
 
     #[test]
-    fn a_batch_needs_what_the_newest_of_it_needs() {
+    fn a_batch_requires_the_highest_set_of_its_commands() {
         let rehearsal = Command::Rehearsal(Rehearsal::default());
         let batch = Command::Batch(vec![Command::Noop, Command::Batch(vec![rehearsal])]);
-        assert_eq!(batch.since(), CommandSet::NEXT);
-        assert_eq!(Command::Batch(vec![Command::Noop]).since(), CommandSet::FIRST);
+        assert_eq!(batch.required_set(), CommandSet::NEXT);
+        assert_eq!(Command::Batch(vec![Command::Noop]).required_set(), CommandSet::FIRST);
         let raise = Command::CommandSetRaise(CommandSetRaise { set: 7 });
-        assert_eq!(raise.since(), CommandSet::of(7), "a server without set 7 must stop at the raise itself");
+        assert_eq!(
+            raise.required_set(),
+            CommandSet::from_number(7),
+            "a server without set 7 must stop at the raise itself"
+        );
     }
 
     #[test]
-    fn the_set_of_a_cluster_never_goes_down() {
+    fn the_cluster_command_set_never_decreases() {
         let mut state = State::new();
         assert_eq!(state.command_set(), CommandSet::FIRST);
-        for (index, (set, then)) in [(2, 2), (1, 2), (0, 2), (3, 3)].into_iter().enumerate() {
+        for (index, (set, expected)) in [(2, 2), (1, 2), (0, 2), (3, 3)].into_iter().enumerate() {
             state.apply(index as u64 + 1, Time(1), Command::CommandSetRaise(CommandSetRaise { set }));
-            assert_eq!(state.command_set(), CommandSet::of(then));
+            assert_eq!(state.command_set(), CommandSet::from_number(expected));
         }
     }
 }

@@ -41,7 +41,7 @@ api_struct! {
     }
 
     /// One value, re-encrypted with another root key.
-    pub struct Resealed {
+    pub struct ResealEntry {
         pub namespace: Text = "Namespace",
         /// The path of the variable, the ID of the volume, or the KV key.
         pub id: Text = "ID",
@@ -52,8 +52,8 @@ api_struct! {
 
     /// Replaces ciphertexts without changing any value, index or time.
     pub struct Reseal {
-        pub variables: Vec<Resealed> = "Variables",
-        pub csi_volumes: Vec<Resealed> = "CSIVolumes",
-        pub kv: Vec<Resealed> = "KV",
+        pub variables: Vec<ResealEntry> = "Variables",
+        pub csi_volumes: Vec<ResealEntry> = "CSIVolumes",
+        pub kv: Vec<ResealEntry> = "KV",
     }
 }

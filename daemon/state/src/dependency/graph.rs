@@ -48,14 +48,14 @@ impl State {
 
     /// The groups of a job's current version that never ran because a dependency failed.
     pub fn failed_groups(&self, namespace: &str, id: &str) -> &[Text] {
-        self.record(namespace, id).map_or(&[], |record| &record.failed_groups)
+        self.job_record(namespace, id).map_or(&[], |record| &record.failed_groups)
     }
 
     /// The blocked evaluations of a job that wait for its dependencies.
     pub fn waiting_evaluations(&self, namespace: &str, id: &str) -> impl Iterator<Item = &Arc<Evaluation>> {
         let is_waiting =
             |found: &&Arc<Evaluation>| found.status == EvaluationStatus::Blocked && !found.waiting_groups.is_empty();
-        let record = self.record(namespace, id).filter(|record| record.blocked_evaluations > 0);
+        let record = self.job_record(namespace, id).filter(|record| record.blocked_evaluations > 0);
         let may_wait = record.is_some().then(|| self.evaluations_by_job(namespace, id));
         may_wait.into_iter().flatten().filter(is_waiting)
     }
@@ -67,22 +67,22 @@ impl State {
             return None;
         }
         // A breadth-first search finds the shortest cycle. Each name maps to the job through which it was reached.
-        let mut reached: BTreeMap<&Text, &Text> = BTreeMap::new();
+        let mut reached_from: BTreeMap<&Text, &Text> = BTreeMap::new();
         let mut queue = VecDeque::from([job]);
         while let Some(from) = queue.pop_front() {
             for target in targets(from) {
                 if *target == job.id {
-                    let ancestors = std::iter::successors(Some(&from.id), |name| reached.get(name).copied());
+                    let ancestors = std::iter::successors(Some(&from.id), |name| reached_from.get(name).copied());
                     let mut path: Vec<String> = ancestors.map(|name| format!("{name:?}")).collect();
                     path.reverse();
                     let (path, id) = (path.join(" -> "), &job.id);
                     let text = format!(
                         "dependency cycle between jobs: {path} -> {id:?}; remove one of these depends_on blocks"
                     );
-                    return Some(Refused::State(text.into()));
+                    return Some(Refused::InvalidState(text.into()));
                 }
-                if !reached.contains_key(target) {
-                    reached.insert(target, &from.id);
+                if !reached_from.contains_key(target) {
+                    reached_from.insert(target, &from.id);
                     queue.extend(self.job(&job.namespace, target).filter(|found| !found.stop).map(AsRef::as_ref));
                 }
             }

@@ -7,7 +7,7 @@ use nomadd_model::{
     MAX_RUN_DURATION_EXCEEDED, NodeId, Text,
 };
 
-use crate::outcome::{has_successor, is_done, is_terminal};
+use crate::outcome::{has_completed, has_successor, is_terminal};
 use crate::state::State;
 use crate::{allocation_index, reschedule};
 
@@ -58,7 +58,7 @@ enum Instance {
 
 impl Progress {
     /// The progress of every group of a job.
-    pub(super) fn of_groups(state: &State, job: &Job) -> BTreeMap<Text, Self> {
+    pub(super) fn by_group(state: &State, job: &Job) -> BTreeMap<Text, Self> {
         let mut groups: BTreeMap<&Text, Instances> = BTreeMap::new();
         let allocations = state.allocations_by_job(&job.namespace, &job.id);
         for allocation in allocations.filter(|found| found.job_create_index == job.create_index) {
@@ -139,15 +139,15 @@ impl Instances {
             return;
         }
         // The scheduler reruns batch work that finished under an older job version.
-        if !job.kind.is_batch() || !allocation.is_of(job) {
+        if !job.kind.is_batch() || !allocation.belongs_to_job_version(job) {
             return;
         }
         let has_overrun = allocation.client_description == *MAX_RUN_DURATION_EXCEEDED;
-        if is_done(allocation) && !has_overrun {
+        if has_completed(allocation) && !has_overrun {
             for set in [&mut self.placed, &mut self.running, &mut self.healthy, &mut self.complete] {
                 set.insert(instance);
             }
-        } else if (has_overrun && is_done(allocation)) || has_failed_permanently(state, allocation) {
+        } else if (has_overrun && has_completed(allocation)) || has_failed_permanently(state, allocation) {
             self.placed.insert(instance);
             self.failed.insert(instance);
         }
@@ -163,10 +163,10 @@ fn is_healthy(job: &Job, allocation: &Allocation) -> bool {
 }
 
 fn has_failed_permanently(state: &State, allocation: &Allocation) -> bool {
-    let policy = reschedule::policy(state.job_of(allocation).map(AsRef::as_ref), allocation);
+    let policy = reschedule::policy(state.job_for_allocation(allocation).map(AsRef::as_ref), allocation);
     allocation.client_status == ClientStatus::Failed
         && allocation.desired_status == DesiredStatus::Run
         && !has_successor(allocation)
         && allocation.desired_transition.force_reschedule != Some(true)
-        && reschedule::due(policy, allocation, reschedule::failed_at(allocation)).is_none()
+        && reschedule::next_reschedule_time(policy, allocation, reschedule::failed_at(allocation)).is_none()
 }

@@ -25,7 +25,7 @@ pub enum AclObject {
 
 impl AclObject {
     /// The key of the object in the JSON of an event's payload.
-    pub const fn name(&self) -> &'static str {
+    pub const fn payload_key(&self) -> &'static str {
         match self {
             Self::AuthMethod(_) => "AuthMethod",
             _ => self.topic().as_str(),

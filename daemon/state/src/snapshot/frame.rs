@@ -6,9 +6,9 @@ use std::io::{self, BufWriter, Read, Write};
 use serde::Serialize;
 
 /// The version of the frame layout.
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 /// The maximum frame size. A larger length means corruption or an attack.
-const MAX_FRAME: usize = 64 << 20;
+const MAX_FRAME_BYTES: usize = 64 << 20;
 /// The type of a frame whose value continues in the next one.
 const CONTINUATION: u8 = 254;
 /// The size of the frame header: format, type, length and checksum.
@@ -17,7 +17,7 @@ const HEADER_BYTES: usize = 10;
 /// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     Header = 1,
     Namespace = 2,
     NodePool = 3,
@@ -45,7 +45,7 @@ pub(crate) enum Kind {
     End = 255,
 }
 
-impl Kind {
+impl FrameKind {
     const ALL: [Self; 25] = [
         Self::Header,
         Self::Namespace,
@@ -135,7 +135,7 @@ pub enum SnapshotError {
     },
     /// Data follows the last frame.
     #[error("the snapshot has trailing data")]
-    Trailing,
+    TrailingData,
     /// A value cannot be encoded.
     #[error("a part of the state cannot be encoded")]
     Encode(#[from] rmp_serde::encode::Error),
@@ -145,7 +145,7 @@ pub enum SnapshotError {
 }
 
 /// Writes frames.
-pub(crate) struct Frames<'a> {
+pub(crate) struct FrameWriter<'a> {
     out: BufWriter<&'a mut dyn Write>,
     buffer: Vec<u8>,
     count: u64,
@@ -153,22 +153,22 @@ pub(crate) struct Frames<'a> {
     max_frame: usize,
 }
 
-impl<'a> Frames<'a> {
+impl<'a> FrameWriter<'a> {
     pub(crate) fn new(out: &'a mut dyn Write) -> Self {
-        Self { out: BufWriter::with_capacity(1 << 16, out), buffer: Vec::new(), count: 0, max_frame: MAX_FRAME }
+        Self { out: BufWriter::with_capacity(1 << 16, out), buffer: Vec::new(), count: 0, max_frame: MAX_FRAME_BYTES }
     }
     pub(crate) const fn count(&self) -> u64 {
         self.count
     }
-    pub(crate) fn write<T: Serialize + ?Sized>(&mut self, kind: Kind, value: &T) -> Result<(), SnapshotError> {
+    pub(crate) fn write<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> Result<(), SnapshotError> {
         self.buffer.clear();
         rmp_serde::encode::write_named(&mut self.buffer, value)?;
         let mut rest = self.buffer.as_slice();
         while rest.len() > self.max_frame {
-            let (part, after) = rest.split_at(self.max_frame);
+            let (part, remainder) = rest.split_at(self.max_frame);
             write_frame(&mut self.out, CONTINUATION, part)?;
             self.count += 1;
-            rest = after;
+            rest = remainder;
         }
         write_frame(&mut self.out, kind as u8, rest)?;
         self.count += 1;
@@ -181,7 +181,7 @@ impl<'a> Frames<'a> {
 
 fn write_frame(out: &mut impl Write, kind: u8, content: &[u8]) -> io::Result<()> {
     let length = (content.len() as u32).to_le_bytes();
-    let header = [FORMAT, kind, length[0], length[1], length[2], length[3]];
+    let header = [FORMAT_VERSION, kind, length[0], length[1], length[2], length[3]];
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&header), content);
     out.write_all(&header)?;
     out.write_all(&checksum.to_le_bytes())?;
@@ -189,12 +189,12 @@ fn write_frame(out: &mut impl Write, kind: u8, content: &[u8]) -> io::Result<()>
 }
 
 /// Reads frames.
-pub(crate) struct Reader<'a> {
+pub(crate) struct FrameReader<'a> {
     source: &'a mut dyn Read,
     count: u64,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> FrameReader<'a> {
     pub(crate) fn new(source: &'a mut dyn Read) -> Self {
         Self { source, count: 0 }
     }
@@ -204,18 +204,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next value and appends it to `buffer`.
-    pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> Result<Kind, SnapshotError> {
+    pub(crate) fn read_value(&mut self, buffer: &mut Vec<u8>) -> Result<FrameKind, SnapshotError> {
         loop {
-            let found = self.frame(buffer)?;
+            let found = self.read_frame(buffer)?;
             if found != CONTINUATION {
                 let unknown = SnapshotError::UnknownFrame { frame: self.count, found };
-                return Kind::ALL.into_iter().find(|kind| *kind as u8 == found).ok_or(unknown);
+                return FrameKind::ALL.into_iter().find(|kind| *kind as u8 == found).ok_or(unknown);
             }
         }
     }
 
     /// Reads one frame and returns its type.
-    fn frame(&mut self, buffer: &mut Vec<u8>) -> Result<u8, SnapshotError> {
+    fn read_frame(&mut self, buffer: &mut Vec<u8>) -> Result<u8, SnapshotError> {
         self.count += 1;
         let frame = self.count;
         let read_error = |error: io::Error| match error.kind() {
@@ -224,13 +224,13 @@ impl<'a> Reader<'a> {
         };
         let mut header = [0; HEADER_BYTES];
         self.source.read_exact(&mut header[..1]).map_err(read_error)?;
-        if header[0] != FORMAT {
-            return Err(SnapshotError::UnknownVersion { found: header[0], known: FORMAT });
+        if header[0] != FORMAT_VERSION {
+            return Err(SnapshotError::UnknownVersion { found: header[0], known: FORMAT_VERSION });
         }
         self.source.read_exact(&mut header[1..]).map_err(read_error)?;
         let length = u32::from_le_bytes([header[2], header[3], header[4], header[5]]);
-        if length as usize > MAX_FRAME {
-            let (length, limit) = (u64::from(length), MAX_FRAME as u64);
+        if length as usize > MAX_FRAME_BYTES {
+            let (length, limit) = (u64::from(length), MAX_FRAME_BYTES as u64);
             return Err(SnapshotError::Oversized { frame, length, limit });
         }
         let start = buffer.len();
@@ -247,11 +247,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Makes sure that nothing follows.
-    pub(crate) fn at_end(&mut self) -> Result<(), SnapshotError> {
-        let mut more = [0; 1];
-        match self.source.read(&mut more)? {
+    pub(crate) fn expect_eof(&mut self) -> Result<(), SnapshotError> {
+        let mut probe = [0; 1];
+        match self.source.read(&mut probe)? {
             0 => Ok(()),
-            _ => Err(SnapshotError::Trailing),
+            _ => Err(SnapshotError::TrailingData),
         }
     }
 }
@@ -259,40 +259,40 @@ impl<'a> Reader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::{Header, KIND, read};
+    use crate::snapshot::{HEADER_MARKER, Header, read};
 
     #[test]
-    fn a_value_that_is_too_long_for_a_frame_continues_in_the_next() {
+    fn splits_an_oversized_value_across_frames() {
         let values = ["a".repeat(100), String::new(), "b".repeat(31), "c".repeat(7)];
         let mut bytes = Vec::new();
-        let mut frames = Frames { max_frame: 32, ..Frames::new(&mut bytes) };
+        let mut frames = FrameWriter { max_frame: 32, ..FrameWriter::new(&mut bytes) };
         for value in &values {
-            frames.write(Kind::Job, value).unwrap();
+            frames.write(FrameKind::Job, value).unwrap();
         }
         let written = frames.count();
         frames.finish().unwrap();
         let mut source = bytes.as_slice();
-        let mut reader = Reader::new(&mut source);
+        let mut reader = FrameReader::new(&mut source);
         for value in &values {
             let mut read = Vec::new();
-            assert_eq!(reader.next(&mut read).unwrap(), Kind::Job);
+            assert_eq!(reader.read_value(&mut read).unwrap(), FrameKind::Job);
             assert_eq!(rmp_serde::from_slice::<String>(&read).unwrap(), *value);
         }
-        reader.at_end().unwrap();
+        reader.expect_eof().unwrap();
         assert_eq!((written, reader.count()), (7, 7));
         let mut source = &bytes[..bytes.len() / 2];
-        let mut reader = Reader::new(&mut source);
-        assert!(matches!(reader.next(&mut Vec::new()), Err(SnapshotError::Truncated { .. })));
+        let mut reader = FrameReader::new(&mut source);
+        assert!(matches!(reader.read_value(&mut Vec::new()), Err(SnapshotError::Truncated { .. })));
     }
 
     #[test]
     fn empty_frames_are_rejected_before_they_exhaust_memory() {
         let mut bytes = Vec::new();
-        let mut frames = Frames::new(&mut bytes);
-        frames.write(Kind::Header, &Header { kind: KIND.into(), ..Header::default() }).unwrap();
+        let mut frames = FrameWriter::new(&mut bytes);
+        frames.write(FrameKind::Header, &Header { kind: HEADER_MARKER.into(), ..Header::default() }).unwrap();
         frames.finish().unwrap();
         let mut empty = Vec::new();
-        write_frame(&mut empty, Kind::Namespace as u8, &[]).unwrap();
+        write_frame(&mut empty, FrameKind::Namespace as u8, &[]).unwrap();
         bytes.extend(empty.repeat(1_000_000));
         let mut source = io::Cursor::new(bytes);
         assert!(matches!(read(&mut source), Err(SnapshotError::Decode { frame: 2, .. })));

@@ -10,16 +10,16 @@ use nomadd_model::{
     Text,
 };
 
-use super::frame::{Kind, Reader, SnapshotError};
-use super::value::{Batch, Value, decode};
-use super::{End, Header, KIND, StoredJob, StoredNode, StoredServiceName};
+use super::frame::{FrameKind, FrameReader, SnapshotError};
+use super::value::{FrameBatch, FrameValue, decode};
+use super::{HEADER_MARKER, Header, StoredJob, StoredNode, StoredServiceName, Trailer};
 use crate::apply::{is_live, pin};
 use crate::command::CommandSet;
-use crate::key::{JobKey, Pair};
+use crate::key::{JobKey, JobKeyRef};
 use crate::state::State;
 use crate::table::dense_insert_order;
 use crate::table::host_volumes::sticky_key;
-use crate::table::jobs::{JobRecord, Pin};
+use crate::table::jobs::{JobRecord, VersionPin};
 use crate::table::nodes::NodeRecord;
 use crate::usage::{Capacity, Footprint, NodeUsage};
 use crate::watch::Table;
@@ -34,39 +34,39 @@ pub fn read(mut source: impl Read) -> Result<State, SnapshotError> {
 
 /// Not generic, so that the decoders of all types are compiled only once.
 fn read_from(source: &mut dyn Read) -> Result<State, SnapshotError> {
-    let mut reader = Reader::new(source);
-    let mut builder = Builder::start(&mut reader)?;
+    let mut reader = FrameReader::new(source);
+    let mut builder = StateBuilder::from_header(&mut reader)?;
     // This thread uses one core itself.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = (cores - 1).clamp(1, MAX_THREADS);
     std::thread::scope(|scope| {
         let mut in_flight = VecDeque::new();
         loop {
-            let batch = Batch::read(&mut reader)?;
+            let batch = FrameBatch::read(&mut reader)?;
             if batch.is_last() {
-                in_flight.into_iter().try_for_each(|thread| builder.take(join_thread(thread)?))?;
+                in_flight.into_iter().try_for_each(|thread| builder.add_values(join_thread(thread)?))?;
                 // Decode on this thread, so that a small state needs no other.
-                return builder.take(batch.values()?);
+                return builder.add_values(batch.decode_values()?);
             }
             let batch = Arc::new(batch);
             let thread_batch = Arc::clone(&batch);
             let thread = std::thread::Builder::new().name("snapshot".to_owned());
-            match thread.spawn_scoped(scope, move || thread_batch.values()) {
+            match thread.spawn_scoped(scope, move || thread_batch.decode_values()) {
                 Ok(thread) => in_flight.push_back(thread),
                 // If no thread can be spawned, decode on this thread, in order.
                 Err(_) => {
-                    in_flight.drain(..).try_for_each(|thread| builder.take(join_thread(thread)?))?;
-                    builder.take(batch.values()?)?;
+                    in_flight.drain(..).try_for_each(|thread| builder.add_values(join_thread(thread)?))?;
+                    builder.add_values(batch.decode_values()?)?;
                 }
             }
             if in_flight.len() > threads
                 && let Some(oldest) = in_flight.pop_front()
             {
-                builder.take(join_thread(oldest)?)?;
+                builder.add_values(join_thread(oldest)?)?;
             }
         }
     })?;
-    reader.at_end()?;
+    reader.expect_eof()?;
     builder.finish().map_err(|reason| SnapshotError::Inconsistent { frame: reader.count(), reason })
 }
 
@@ -74,7 +74,7 @@ fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-struct Builder {
+struct StateBuilder {
     state: State,
     /// The job whose allocations follow.
     job: Option<(JobKey, JobRecord)>,
@@ -82,29 +82,29 @@ struct Builder {
     job_allocations: Vec<Arc<Allocation>>,
     /// All allocations so far. They are inserted together in key order, because inserting them one by one would miss
     /// the CPU cache every time.
-    all: Vec<(AllocationId, Arc<Allocation>)>,
+    all_allocations: Vec<(AllocationId, Arc<Allocation>)>,
     /// Each allocation's node, and its footprint if it still holds resources.
-    on_nodes: Vec<(NodeId, AllocationId, Option<Arc<Footprint>>)>,
+    node_allocations: Vec<(NodeId, AllocationId, Option<Arc<Footprint>>)>,
     resources: Vec<(Arc<AllocatedResources>, Arc<Footprint>)>,
     metrics: Vec<Arc<AllocationMetric>>,
 }
 
-impl Builder {
-    fn start(reader: &mut Reader<'_>) -> Result<Self, SnapshotError> {
+impl StateBuilder {
+    fn from_header(reader: &mut FrameReader<'_>) -> Result<Self, SnapshotError> {
         let mut bytes = Vec::new();
-        let kind = reader.next(&mut bytes)?;
+        let kind = reader.read_value(&mut bytes)?;
         let frame = reader.count();
-        if kind != Kind::Header {
+        if kind != FrameKind::Header {
             return Err(SnapshotError::Inconsistent { frame, reason: "the first frame is not a header" });
         }
         let header: Header = decode(frame, &bytes)?;
-        if header.kind != KIND {
+        if header.kind != HEADER_MARKER {
             return Err(SnapshotError::Inconsistent { frame, reason: "the header is not that of a nomadd state" });
         }
         let mut state = State::new();
         state.index = header.index;
         state.index_offset = header.index_offset;
-        state.next_number = header.next_number;
+        state.next_record_id = header.next_record_id;
         state.namespaces.clear();
         state.node_pools.clear();
         for table in Table::ALL {
@@ -113,7 +113,7 @@ impl Builder {
         state.scheduler_configuration = Arc::new(header.scheduler_configuration);
         state.autopilot_configuration = header.autopilot.map(Arc::new);
         state.cluster = header.cluster.map(Arc::new);
-        state.command_set = CommandSet::of(header.command_set);
+        state.command_set = CommandSet::from_number(header.command_set);
         state.rehearsal = header.rehearsal;
         state.second_set_index = header.second_set_index;
         state.services.removed_index = header.service_removed_index;
@@ -122,81 +122,85 @@ impl Builder {
             state,
             job: None,
             job_allocations: Vec::new(),
-            all: Vec::new(),
-            on_nodes: Vec::new(),
+            all_allocations: Vec::new(),
+            node_allocations: Vec::new(),
             resources: Vec::new(),
             metrics: Vec::new(),
         })
     }
 
-    fn take(&mut self, values: Vec<(u64, Value)>) -> Result<(), SnapshotError> {
+    fn add_values(&mut self, values: Vec<(u64, FrameValue)>) -> Result<(), SnapshotError> {
         for (frame, value) in values {
-            self.value(frame, value).map_err(|reason| SnapshotError::Inconsistent { frame, reason })?;
+            self.add_value(frame, value).map_err(|reason| SnapshotError::Inconsistent { frame, reason })?;
         }
         Ok(())
     }
 
-    fn value(&mut self, frame: u64, value: Value) -> Result<(), &'static str> {
-        if !matches!(value, Value::Resources(_) | Value::Metrics(_) | Value::Allocation(..)) {
+    fn add_value(&mut self, frame: u64, value: FrameValue) -> Result<(), &'static str> {
+        if !matches!(value, FrameValue::Resources(_) | FrameValue::Metrics(_) | FrameValue::Allocation(..)) {
             self.end_job();
         }
         match value {
-            Value::Namespace(namespace) => {
+            FrameValue::Namespace(namespace) => {
                 self.state.namespaces.insert(Text::from(&namespace.name), Arc::new(namespace));
             }
-            Value::NodePool(pool) => {
+            FrameValue::NodePool(pool) => {
                 self.state.node_pools.insert(Text::from(&pool.name), Arc::new(pool));
             }
-            Value::RootKey(key) => {
+            FrameValue::RootKey(key) => {
                 self.state.root_keys.insert(key.meta.key_id, Arc::new(key));
             }
-            Value::Node(StoredNode { node, secret, generation, reported }) => {
-                let capacity = Arc::new(Capacity::of(&node));
+            FrameValue::Node(StoredNode { node, secret, generation, update_sequence }) => {
+                let capacity = Arc::new(Capacity::from_node(&node));
                 let id = node.id;
                 let record = NodeRecord { node, capacity, usage: NodeUsage::default(), secret, generation };
                 self.state.nodes.insert(id, Arc::new(record));
-                if reported > 0 {
-                    self.state.update_sequences.insert(id, reported);
+                if update_sequence > 0 {
+                    self.state.update_sequences.insert(id, update_sequence);
                 }
             }
-            Value::Job(job) => self.start_job(job),
-            Value::Resources(resources) => {
-                let footprint = Arc::new(Footprint::of(&resources));
+            FrameValue::Job(job) => self.start_job(job),
+            FrameValue::Resources(resources) => {
+                let footprint = Arc::new(Footprint::from_resources(&resources));
                 self.resources.push((Arc::new(resources), footprint));
             }
-            Value::Metrics(metrics) => self.metrics.push(Arc::new(metrics)),
-            Value::Allocation(allocation, resources, metrics, released) => {
-                self.allocation(allocation, resources, metrics, released)?;
+            FrameValue::Metrics(metrics) => self.metrics.push(Arc::new(metrics)),
+            FrameValue::Allocation(allocation, resources, metrics, released) => {
+                self.add_allocation(allocation, resources, metrics, released)?;
             }
-            Value::Evaluation(evaluation) => self.evaluation(evaluation)?,
-            Value::Deployment(deployment) => self.deployment(deployment)?,
-            Value::Service(instance) => drop(self.state.services.insert(instance)),
-            Value::ServiceName(StoredServiceName { key, index }) => {
+            FrameValue::Evaluation(evaluation) => self.add_evaluation(evaluation)?,
+            FrameValue::Deployment(deployment) => self.add_deployment(deployment)?,
+            FrameValue::Service(instance) => drop(self.state.services.insert(instance)),
+            FrameValue::ServiceName(StoredServiceName { key, index }) => {
                 *self.state.services.names.get_mut(&key).ok_or("a service has no instances")? = index;
             }
-            Value::Variable(variable) => {
+            FrameValue::Variable(variable) => {
                 let key = JobKey::new(&variable.meta.namespace, &variable.meta.path);
                 if variable.meta.lock.is_some() {
                     self.state.locked_variables.insert(key.clone());
                 }
                 self.state.variables.insert(key, Arc::new(variable));
             }
-            Value::CsiVolume(volume) => self.state.insert_csi_volume(*volume),
-            Value::HostVolume(volume) => self.state.insert_host_volume(*volume),
-            Value::StickyClaim(claim) => drop(self.state.sticky_claims.insert(sticky_key(&claim), Arc::new(claim))),
-            Value::AclPolicy(policy) => drop(self.state.acl.policies.insert(policy.name.clone(), Arc::new(policy))),
-            Value::AclRole(role) => drop(self.state.acl.roles.insert(role.id, Arc::new(role))),
-            Value::AclToken(token) => self.state.acl.insert_token(token),
-            Value::AclAuthMethod(method) => {
+            FrameValue::CsiVolume(volume) => self.state.insert_csi_volume(*volume),
+            FrameValue::HostVolume(volume) => self.state.insert_host_volume(*volume),
+            FrameValue::StickyClaim(claim) => {
+                drop(self.state.sticky_claims.insert(sticky_key(&claim), Arc::new(claim)))
+            }
+            FrameValue::AclPolicy(policy) => {
+                drop(self.state.acl.policies.insert(policy.name.clone(), Arc::new(policy)))
+            }
+            FrameValue::AclRole(role) => drop(self.state.acl.roles.insert(role.id, Arc::new(role))),
+            FrameValue::AclToken(token) => self.state.acl.insert_token(token),
+            FrameValue::AclAuthMethod(method) => {
                 drop(self.state.acl.auth_methods.insert(method.name.clone(), method.into()))
             }
-            Value::AclBindingRule(rule) => drop(self.state.acl.binding_rules.insert(rule.id, Arc::new(rule))),
-            Value::OneTimeToken(token) => self.state.acl.insert_one_time_token(token),
-            Value::Kv(entry) => drop(self.state.kv.insert(entry.key.clone(), Arc::new(entry))),
-            Value::End(End { frames }) if frames + 1 != frame => {
+            FrameValue::AclBindingRule(rule) => drop(self.state.acl.binding_rules.insert(rule.id, Arc::new(rule))),
+            FrameValue::OneTimeToken(token) => self.state.acl.insert_one_time_token(token),
+            FrameValue::Kv(entry) => drop(self.state.kv.insert(entry.key.clone(), Arc::new(entry))),
+            FrameValue::End(Trailer { frames }) if frames + 1 != frame => {
                 return Err("the frame count does not match the trailer");
             }
-            Value::End(_) => {}
+            FrameValue::End(_) => {}
         }
         Ok(())
     }
@@ -204,13 +208,13 @@ impl Builder {
     fn start_job(&mut self, stored: StoredJob) {
         let StoredJob {
             key,
-            number,
+            record_id,
             purged,
             versions,
             pinned,
             summary,
             submissions,
-            scaling,
+            scaling: scaling_events,
             has_history,
             last_plan_index,
             tracked_versions,
@@ -218,12 +222,12 @@ impl Builder {
             failed_groups,
         } = stored;
         let mut record = JobRecord {
-            number,
+            record_id,
             job: versions.first().filter(|_| !purged).cloned(),
             versions,
             summary,
             submissions,
-            scaling,
+            scaling_events,
             has_history,
             last_plan_index,
             tracked_versions,
@@ -232,7 +236,7 @@ impl Builder {
             ..JobRecord::default()
         };
         for job in pinned {
-            record.pins.insert((job.create_index, job.version), Pin { allocations: 0, job: Some(job) });
+            record.pins.insert((job.create_index, job.version), VersionPin { allocations: 0, job: Some(job) });
         }
         if let Some(job) = &record.job
             && !job.parent_id.is_empty()
@@ -246,14 +250,14 @@ impl Builder {
 
     fn end_job(&mut self) {
         if let Some((key, record)) = self.job.take() {
-            self.index_job(record.number);
+            self.index_job_allocations(record.record_id);
             self.state.jobs.insert(key, Arc::new(record));
         }
         self.resources.clear();
         self.metrics.clear();
     }
 
-    fn allocation(
+    fn add_allocation(
         &mut self,
         mut stored: Arc<Allocation>,
         resources: u64,
@@ -266,7 +270,7 @@ impl Builder {
         if allocation.namespace != key.namespace || allocation.job_id != key.id {
             return Err("allocation record after another job's record");
         }
-        let to_index = |number: u64| usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
+        let to_index = |position: u64| usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
         let (resources, footprint) = to_index(resources)
             .and_then(|to_index| self.resources.get(to_index))
             .ok_or("the resources of an allocation are missing")?
@@ -279,7 +283,7 @@ impl Builder {
         allocation.namespace = key.namespace.clone();
         allocation.job_id = key.id.clone();
         if let Some(group) = record
-            .version_of(allocation.job_create_index, allocation.job_version)
+            .find_version(allocation.job_create_index, allocation.job_version)
             .and_then(|job| job.group(&allocation.task_group))
         {
             allocation.task_group = group.name.clone();
@@ -301,42 +305,43 @@ impl Builder {
         {
             allocation.node_name = record.node.name.clone();
         }
-        self.on_nodes.push((node, id, self.state.holds_resources(allocation).then_some(footprint)));
+        self.node_allocations.push((node, id, self.state.holds_resources(allocation).then_some(footprint)));
         self.job_allocations.push(Arc::clone(&stored));
-        self.all.push((id, stored));
+        self.all_allocations.push((id, stored));
         Ok(())
     }
 
     /// Builds the indexes in which a job's allocations are adjacent.
-    fn index_job(&mut self, number: u64) {
-        let (state, all) = (&mut self.state, &mut self.job_allocations);
-        all.sort_unstable_by_key(|allocation| allocation.id);
-        state.allocations_by_job.extend(dense_insert_order(all).map(|allocation| (number, allocation.id)));
-        all.sort_unstable_by_key(|allocation| (allocation.eval_id, allocation.id));
+    fn index_job_allocations(&mut self, record_id: u64) {
+        let (state, allocations) = (&mut self.state, &mut self.job_allocations);
+        allocations.sort_unstable_by_key(|allocation| allocation.id);
+        state.allocations_by_job.extend(dense_insert_order(allocations).map(|allocation| (record_id, allocation.id)));
+        allocations.sort_unstable_by_key(|allocation| (allocation.eval_id, allocation.id));
         state
             .allocations_by_evaluation
-            .extend(dense_insert_order(all).map(|allocation| (allocation.eval_id, allocation.id)));
-        all.retain(|allocation| allocation.deployment_id.is_some());
-        all.sort_unstable_by_key(|allocation| (allocation.deployment_id, allocation.id));
+            .extend(dense_insert_order(allocations).map(|allocation| (allocation.eval_id, allocation.id)));
+        allocations.retain(|allocation| allocation.deployment_id.is_some());
+        allocations.sort_unstable_by_key(|allocation| (allocation.deployment_id, allocation.id));
         state
             .allocations_by_deployment
-            .extend(dense_insert_order(all).map(|allocation| (allocation.deployment_id, allocation.id)));
-        all.clear();
+            .extend(dense_insert_order(allocations).map(|allocation| (allocation.deployment_id, allocation.id)));
+        allocations.clear();
     }
 
     /// Builds the allocation table, the index by node and the nodes' usage.
-    fn index_all(&mut self) -> Result<(), &'static str> {
-        let (mut all, mut on_nodes) = (std::mem::take(&mut self.all), std::mem::take(&mut self.on_nodes));
-        all.sort_unstable_by_key(|(id, _)| *id);
-        if all.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+    fn index_all_allocations(&mut self) -> Result<(), &'static str> {
+        let (mut allocations, mut node_allocations) =
+            (std::mem::take(&mut self.all_allocations), std::mem::take(&mut self.node_allocations));
+        allocations.sort_unstable_by_key(|(id, _)| *id);
+        if allocations.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return Err("duplicate allocation");
         }
-        self.state.allocations.extend(dense_insert_order(&all).cloned());
-        drop(all);
-        on_nodes.sort_unstable_by_key(|(node, id, _)| (*node, *id));
-        for on_node in on_nodes.chunk_by(|one, next| one.0 == next.0) {
+        self.state.allocations.extend(dense_insert_order(&allocations).cloned());
+        drop(allocations);
+        node_allocations.sort_unstable_by_key(|(node, id, _)| (*node, *id));
+        for on_node in node_allocations.chunk_by(|left, right| left.0 == right.0) {
             let Some((node, ..)) = on_node.first() else { continue };
-            self.state.put_on_node(*node, dense_insert_order(on_node).map(|(_, id, _)| *id));
+            self.state.add_to_node_index(*node, dense_insert_order(on_node).map(|(_, id, _)| *id));
             let Some(record) = self.state.nodes.get_mut(node) else { continue };
             let usage = &mut Arc::make_mut(record).usage;
             on_node
@@ -347,39 +352,39 @@ impl Builder {
         Ok(())
     }
 
-    fn evaluation(&mut self, evaluation: Evaluation) -> Result<(), &'static str> {
-        let record = self.record(&evaluation.namespace, &evaluation.job_id)?;
+    fn add_evaluation(&mut self, evaluation: Evaluation) -> Result<(), &'static str> {
+        let record = self.record_mut(&evaluation.namespace, &evaluation.job_id)?;
         record.evaluations += 1;
         record.live_evaluations += u32::from(!evaluation.status.is_terminal());
         record.blocked_evaluations += u32::from(evaluation.status == EvaluationStatus::Blocked);
-        let number = record.number;
-        self.state.evaluations_by_job.insert((number, evaluation.id));
+        let record_id = record.record_id;
+        self.state.evaluations_by_job.insert((record_id, evaluation.id));
         if self.state.evaluations.insert(evaluation.id, Arc::new(evaluation)).is_some() {
             return Err("duplicate evaluation");
         }
         Ok(())
     }
 
-    fn deployment(&mut self, deployment: Deployment) -> Result<(), &'static str> {
-        let record = self.record(&deployment.namespace, &deployment.job_id)?;
+    fn add_deployment(&mut self, deployment: Deployment) -> Result<(), &'static str> {
+        let record = self.record_mut(&deployment.namespace, &deployment.job_id)?;
         record.deployments += 1;
         record.active_deployments += u32::from(deployment.status.is_active());
-        let number = record.number;
-        self.state.deployments_by_job.insert((number, deployment.create_index, deployment.id));
+        let record_id = record.record_id;
+        self.state.deployments_by_job.insert((record_id, deployment.create_index, deployment.id));
         if self.state.deployments.insert(deployment.id, Arc::new(deployment)).is_some() {
             return Err("duplicate deployment");
         }
         Ok(())
     }
 
-    fn record(&mut self, namespace: &str, id: &str) -> Result<&mut JobRecord, &'static str> {
-        let record = self.state.jobs.get_mut(&Pair(namespace, id)).ok_or("a referenced job is missing")?;
+    fn record_mut(&mut self, namespace: &str, id: &str) -> Result<&mut JobRecord, &'static str> {
+        let record = self.state.jobs.get_mut(&JobKeyRef(namespace, id)).ok_or("a referenced job is missing")?;
         Ok(Arc::make_mut(record))
     }
 
     fn finish(mut self) -> Result<State, &'static str> {
-        self.index_all()?;
-        if self.state.jobs.values().any(|record| record.number >= self.state.next_number) {
+        self.index_all_allocations()?;
+        if self.state.jobs.values().any(|record| record.record_id >= self.state.next_record_id) {
             return Err("a job has an unassigned record ID");
         }
         Ok(self.state)

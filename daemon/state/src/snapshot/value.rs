@@ -8,8 +8,8 @@ use nomadd_model::{
 };
 use serde::de::DeserializeOwned;
 
-use super::frame::{Kind, Reader, SnapshotError};
-use super::{End, StoredAllocation, StoredJob, StoredNode, StoredServiceName};
+use super::frame::{FrameKind, FrameReader, SnapshotError};
+use super::{StoredAllocation, StoredJob, StoredNode, StoredServiceName, Trailer};
 use crate::root_key::RootKey;
 use crate::table::csi::StoredCsiVolume;
 use crate::table::host_volumes::StoredHostVolume;
@@ -20,7 +20,7 @@ use crate::table::variables::StoredVariable;
 const BATCH_BYTES: usize = 2 << 20;
 
 /// The decoded content of a frame other than the header.
-pub(crate) enum Value {
+pub(crate) enum FrameValue {
     Namespace(Namespace),
     NodePool(NodePool),
     RootKey(RootKey),
@@ -45,75 +45,81 @@ pub(crate) enum Value {
     AclBindingRule(AclBindingRule),
     OneTimeToken(OneTimeToken),
     Kv(StoredKv),
-    End(End),
+    End(Trailer),
 }
 
 /// Consecutive undecoded frames.
-pub(crate) struct Batch {
+pub(crate) struct FrameBatch {
     bytes: Vec<u8>,
     /// Each frame's number, type and end offset.
-    frames: Vec<(u64, Kind, usize)>,
+    frames: Vec<(u64, FrameKind, usize)>,
 }
 
-impl Batch {
+impl FrameBatch {
     /// Reads one batch, or up to the last frame.
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, SnapshotError> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>) -> Result<Self, SnapshotError> {
         let mut batch = Self { bytes: Vec::new(), frames: Vec::new() };
         // Count a fixed cost per frame, because even an empty frame uses memory.
-        while batch.bytes.len() + batch.frames.len() * size_of::<(u64, Value)>() < BATCH_BYTES && !batch.is_last() {
-            let kind = reader.next(&mut batch.bytes)?;
+        while batch.bytes.len() + batch.frames.len() * size_of::<(u64, FrameValue)>() < BATCH_BYTES && !batch.is_last()
+        {
+            let kind = reader.read_value(&mut batch.bytes)?;
             batch.frames.push((reader.count(), kind, batch.bytes.len()));
         }
         Ok(batch)
     }
 
     pub(crate) fn is_last(&self) -> bool {
-        self.frames.last().is_some_and(|(_, kind, _)| *kind == Kind::End)
+        self.frames.last().is_some_and(|(_, kind, _)| *kind == FrameKind::End)
     }
 
     /// The values with the numbers of their frames.
-    pub(crate) fn values(&self) -> Result<Vec<(u64, Value)>, SnapshotError> {
+    pub(crate) fn decode_values(&self) -> Result<Vec<(u64, FrameValue)>, SnapshotError> {
         let (mut start, mut interner) = (0, Interner::default());
         let values = self.frames.iter().map(|(frame, kind, end)| {
             let bytes = self.bytes.get(start..*end).unwrap_or_default();
             start = *end;
-            Ok((*frame, value(*frame, *kind, bytes, &mut interner)?))
+            Ok((*frame, decode_value(*frame, *kind, bytes, &mut interner)?))
         });
         values.collect()
     }
 }
 
-fn value(frame: u64, kind: Kind, bytes: &[u8], interner: &mut Interner) -> Result<Value, SnapshotError> {
+fn decode_value(
+    frame: u64,
+    kind: FrameKind,
+    bytes: &[u8],
+    interner: &mut Interner,
+) -> Result<FrameValue, SnapshotError> {
     Ok(match kind {
-        Kind::Header => return Err(SnapshotError::Inconsistent { frame, reason: "there is a second header" }),
-        Kind::Namespace => Value::Namespace(decode(frame, bytes)?),
-        Kind::NodePool => Value::NodePool(decode(frame, bytes)?),
-        Kind::RootKey => Value::RootKey(decode(frame, bytes)?),
-        Kind::Node => Value::Node(decode(frame, bytes)?),
-        Kind::Job => Value::Job(decode(frame, bytes)?),
-        Kind::Resources => Value::Resources(decode(frame, bytes)?),
-        Kind::Metrics => Value::Metrics(decode(frame, bytes)?),
-        Kind::Allocation => {
+        FrameKind::Header => return Err(SnapshotError::Inconsistent { frame, reason: "there is a second header" }),
+        FrameKind::Namespace => FrameValue::Namespace(decode(frame, bytes)?),
+        FrameKind::NodePool => FrameValue::NodePool(decode(frame, bytes)?),
+        FrameKind::RootKey => FrameValue::RootKey(decode(frame, bytes)?),
+        FrameKind::Node => FrameValue::Node(decode(frame, bytes)?),
+        FrameKind::Job => FrameValue::Job(decode(frame, bytes)?),
+        FrameKind::Resources => FrameValue::Resources(decode(frame, bytes)?),
+        FrameKind::Metrics => FrameValue::Metrics(decode(frame, bytes)?),
+        FrameKind::Allocation => {
             let StoredAllocation { mut allocation, resources, metrics, released } = decode(frame, bytes)?;
-            interner.share(&mut allocation);
-            Value::Allocation(Arc::new(allocation), resources, metrics, released)
+            interner.intern_fields(&mut allocation);
+            FrameValue::Allocation(Arc::new(allocation), resources, metrics, released)
         }
-        Kind::Evaluation => Value::Evaluation(decode(frame, bytes)?),
-        Kind::Deployment => Value::Deployment(decode(frame, bytes)?),
-        Kind::Service => Value::Service(decode(frame, bytes)?),
-        Kind::ServiceName => Value::ServiceName(decode(frame, bytes)?),
-        Kind::Variable => Value::Variable(decode(frame, bytes)?),
-        Kind::CsiVolume => Value::CsiVolume(decode(frame, bytes)?),
-        Kind::HostVolume => Value::HostVolume(decode(frame, bytes)?),
-        Kind::StickyClaim => Value::StickyClaim(decode(frame, bytes)?),
-        Kind::AclPolicy => Value::AclPolicy(decode(frame, bytes)?),
-        Kind::AclRole => Value::AclRole(decode(frame, bytes)?),
-        Kind::AclToken => Value::AclToken(decode(frame, bytes)?),
-        Kind::AclAuthMethod => Value::AclAuthMethod(decode(frame, bytes)?),
-        Kind::AclBindingRule => Value::AclBindingRule(decode(frame, bytes)?),
-        Kind::OneTimeToken => Value::OneTimeToken(decode(frame, bytes)?),
-        Kind::Kv => Value::Kv(decode(frame, bytes)?),
-        Kind::End => Value::End(decode(frame, bytes)?),
+        FrameKind::Evaluation => FrameValue::Evaluation(decode(frame, bytes)?),
+        FrameKind::Deployment => FrameValue::Deployment(decode(frame, bytes)?),
+        FrameKind::Service => FrameValue::Service(decode(frame, bytes)?),
+        FrameKind::ServiceName => FrameValue::ServiceName(decode(frame, bytes)?),
+        FrameKind::Variable => FrameValue::Variable(decode(frame, bytes)?),
+        FrameKind::CsiVolume => FrameValue::CsiVolume(decode(frame, bytes)?),
+        FrameKind::HostVolume => FrameValue::HostVolume(decode(frame, bytes)?),
+        FrameKind::StickyClaim => FrameValue::StickyClaim(decode(frame, bytes)?),
+        FrameKind::AclPolicy => FrameValue::AclPolicy(decode(frame, bytes)?),
+        FrameKind::AclRole => FrameValue::AclRole(decode(frame, bytes)?),
+        FrameKind::AclToken => FrameValue::AclToken(decode(frame, bytes)?),
+        FrameKind::AclAuthMethod => FrameValue::AclAuthMethod(decode(frame, bytes)?),
+        FrameKind::AclBindingRule => FrameValue::AclBindingRule(decode(frame, bytes)?),
+        FrameKind::OneTimeToken => FrameValue::OneTimeToken(decode(frame, bytes)?),
+        FrameKind::Kv => FrameValue::Kv(decode(frame, bytes)?),
+        FrameKind::End => FrameValue::End(decode(frame, bytes)?),
     })
 }
 
@@ -125,7 +131,7 @@ impl Interner {
     /// Bounds the linear search that each allocation performs.
     const MAX_INTERNED: usize = 64;
 
-    fn share(&mut self, allocation: &mut Allocation) {
+    fn intern_fields(&mut self, allocation: &mut Allocation) {
         for text in [
             &mut allocation.namespace,
             &mut allocation.job_id,
@@ -133,17 +139,17 @@ impl Interner {
             &mut allocation.client_description,
             &mut allocation.desired_description,
         ] {
-            *text = self.shared(text);
+            *text = self.intern(text);
         }
-        allocation.task_states.replace_keys(|name| self.shared(name));
+        allocation.task_states.replace_keys(|name| self.intern(name));
     }
 
-    fn shared(&mut self, text: &Text) -> Text {
+    fn intern(&mut self, text: &Text) -> Text {
         if text.is_empty() {
             return Text::default();
         }
-        if let Some(known) = self.0.iter().find(|known| *known == text) {
-            return known.clone();
+        if let Some(interned) = self.0.iter().find(|interned| *interned == text) {
+            return interned.clone();
         }
         if self.0.len() < Self::MAX_INTERNED {
             self.0.push(text.clone());

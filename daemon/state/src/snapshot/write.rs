@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
-use super::frame::{Frames, Kind, SnapshotError};
-use super::{End, Header, KIND, StoredAllocation, StoredJob, StoredNode, StoredServiceName};
+use super::frame::{FrameKind, FrameWriter, SnapshotError};
+use super::{HEADER_MARKER, Header, StoredAllocation, StoredJob, StoredNode, StoredServiceName, Trailer};
 use crate::command::CommandSet;
 use crate::key::JobKey;
 use crate::state::State;
@@ -28,7 +28,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         index,
         index_offset,
         table_indexes,
-        next_number,
+        next_record_id,
         jobs,
         nodes,
         update_sequences,
@@ -73,13 +73,13 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     // Tables of later command sets are listed only once they are used, so a snapshot of the first set matches what
     // release 0.1 writes.
     let tables = Table::ALL.into_iter().zip(*table_indexes);
-    let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_SET || *index > 0);
+    let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_SET_COUNT || *index > 0);
     let header = Header {
-        kind: KIND.into(),
+        kind: HEADER_MARKER.into(),
         index: *index,
         index_offset: *index_offset,
         table_indexes: tables.map(|(table, index)| (table.name().into(), index)).collect(),
-        next_number: *next_number,
+        next_record_id: *next_record_id,
         scheduler_configuration: (**scheduler_configuration).clone(),
         autopilot: autopilot_configuration.as_deref().cloned(),
         cluster: cluster.as_deref().cloned(),
@@ -89,52 +89,52 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         service_removed_index: *removed_index,
         acl_bootstrap_index: *bootstrap_index,
     };
-    let mut frames = Frames::new(out);
-    frames.write(Kind::Header, &header)?;
-    namespaces.values().try_for_each(|namespace| frames.write(Kind::Namespace, &**namespace))?;
-    node_pools.values().try_for_each(|pool| frames.write(Kind::NodePool, &**pool))?;
-    root_keys.values().try_for_each(|key| frames.write(Kind::RootKey, &**key))?;
+    let mut frames = FrameWriter::new(out);
+    frames.write(FrameKind::Header, &header)?;
+    namespaces.values().try_for_each(|namespace| frames.write(FrameKind::Namespace, &**namespace))?;
+    node_pools.values().try_for_each(|pool| frames.write(FrameKind::NodePool, &**pool))?;
+    root_keys.values().try_for_each(|key| frames.write(FrameKind::RootKey, &**key))?;
     for (id, record) in nodes {
-        let (node, reported) = (record.node.clone(), update_sequences.get(id).copied().unwrap_or(0));
-        let node = StoredNode { node, secret: record.secret, generation: record.generation, reported };
-        frames.write(Kind::Node, &node)?;
+        let (node, update_sequence) = (record.node.clone(), update_sequences.get(id).copied().unwrap_or(0));
+        let node = StoredNode { node, secret: record.secret, generation: record.generation, update_sequence };
+        frames.write(FrameKind::Node, &node)?;
     }
     for (key, record) in jobs {
-        frames.write(Kind::Job, &stored_job(key, record))?;
-        allocations(state, key, &mut frames)?;
+        frames.write(FrameKind::Job, &stored_job(key, record))?;
+        write_allocations(state, key, &mut frames)?;
     }
-    evaluations.values().try_for_each(|evaluation| frames.write(Kind::Evaluation, &**evaluation))?;
-    deployments.values().try_for_each(|deployment| frames.write(Kind::Deployment, &**deployment))?;
-    state.services.rows().try_for_each(|row| frames.write(Kind::Service, &row.instance()))?;
+    evaluations.values().try_for_each(|evaluation| frames.write(FrameKind::Evaluation, &**evaluation))?;
+    deployments.values().try_for_each(|deployment| frames.write(FrameKind::Deployment, &**deployment))?;
+    state.services.rows().try_for_each(|row| frames.write(FrameKind::Service, &row.instance()))?;
     for (key, index) in service_names {
-        frames.write(Kind::ServiceName, &StoredServiceName { key: (**key).clone(), index: *index })?;
+        frames.write(FrameKind::ServiceName, &StoredServiceName { key: (**key).clone(), index: *index })?;
     }
-    variables.values().try_for_each(|variable| frames.write(Kind::Variable, &**variable))?;
-    csi_volumes.values().try_for_each(|volume| frames.write(Kind::CsiVolume, &**volume))?;
-    host_volumes.values().try_for_each(|volume| frames.write(Kind::HostVolume, &**volume))?;
-    sticky_claims.values().try_for_each(|claim| frames.write(Kind::StickyClaim, &**claim))?;
-    policies.values().try_for_each(|row| frames.write(Kind::AclPolicy, &**row))?;
-    roles.values().try_for_each(|row| frames.write(Kind::AclRole, &**row))?;
-    tokens.values().try_for_each(|row| frames.write(Kind::AclToken, &**row))?;
-    auth_methods.values().try_for_each(|row| frames.write(Kind::AclAuthMethod, &**row))?;
-    binding_rules.values().try_for_each(|row| frames.write(Kind::AclBindingRule, &**row))?;
-    one_time_tokens.values().try_for_each(|row| frames.write(Kind::OneTimeToken, &**row))?;
-    kv.values().try_for_each(|row| frames.write(Kind::Kv, &**row))?;
-    let end = End { frames: frames.count() };
-    frames.write(Kind::End, &end)?;
+    variables.values().try_for_each(|variable| frames.write(FrameKind::Variable, &**variable))?;
+    csi_volumes.values().try_for_each(|volume| frames.write(FrameKind::CsiVolume, &**volume))?;
+    host_volumes.values().try_for_each(|volume| frames.write(FrameKind::HostVolume, &**volume))?;
+    sticky_claims.values().try_for_each(|claim| frames.write(FrameKind::StickyClaim, &**claim))?;
+    policies.values().try_for_each(|row| frames.write(FrameKind::AclPolicy, &**row))?;
+    roles.values().try_for_each(|row| frames.write(FrameKind::AclRole, &**row))?;
+    tokens.values().try_for_each(|row| frames.write(FrameKind::AclToken, &**row))?;
+    auth_methods.values().try_for_each(|row| frames.write(FrameKind::AclAuthMethod, &**row))?;
+    binding_rules.values().try_for_each(|row| frames.write(FrameKind::AclBindingRule, &**row))?;
+    one_time_tokens.values().try_for_each(|row| frames.write(FrameKind::OneTimeToken, &**row))?;
+    kv.values().try_for_each(|row| frames.write(FrameKind::Kv, &**row))?;
+    let end = Trailer { frames: frames.count() };
+    frames.write(FrameKind::End, &end)?;
     frames.finish()
 }
 
 fn stored_job(key: &JobKey, record: &JobRecord) -> StoredJob {
     StoredJob {
         key: key.clone(),
-        number: record.number,
+        record_id: record.record_id,
         purged: record.job.is_none(),
         versions: record.versions.clone(),
         pinned: record.pins.values().filter_map(|pin| pin.job.clone()).collect(),
         summary: record.summary.clone(),
         submissions: record.submissions.clone(),
-        scaling: record.scaling.clone(),
+        scaling: record.scaling_events.clone(),
         has_history: record.has_history,
         last_plan_index: record.last_plan_index,
         tracked_versions: record.tracked_versions,
@@ -143,7 +143,7 @@ fn stored_job(key: &JobKey, record: &JobRecord) -> StoredJob {
     }
 }
 
-fn allocations(state: &State, key: &JobKey, frames: &mut Frames<'_>) -> Result<(), SnapshotError> {
+fn write_allocations(state: &State, key: &JobKey, frames: &mut FrameWriter<'_>) -> Result<(), SnapshotError> {
     let (mut resources, mut metrics) = (BTreeMap::new(), BTreeMap::new());
     for allocation in state.allocations_by_job(&key.namespace, &key.id) {
         let mut stored = StoredAllocation {
@@ -155,16 +155,16 @@ fn allocations(state: &State, key: &JobKey, frames: &mut Frames<'_>) -> Result<(
         let count = resources.len() as u64;
         stored.resources = *resources.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
         if stored.resources > count {
-            frames.write(Kind::Resources, &*shared)?;
+            frames.write(FrameKind::Resources, &*shared)?;
         }
         if let Some(shared) = stored.allocation.metrics.take() {
             let count = metrics.len() as u64;
             stored.metrics = *metrics.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
             if stored.metrics > count {
-                frames.write(Kind::Metrics, &*shared)?;
+                frames.write(FrameKind::Metrics, &*shared)?;
             }
         }
-        frames.write(Kind::Allocation, &stored)?;
+        frames.write(FrameKind::Allocation, &stored)?;
     }
     Ok(())
 }

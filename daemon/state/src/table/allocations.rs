@@ -8,8 +8,8 @@ use nomadd_model::{Allocation, AllocationId, DeploymentId, EvaluationId, NodeId}
 use super::id_range;
 use crate::state::State;
 
-const LOWEST: AllocationId = AllocationId([0; 16]);
-const HIGHEST: AllocationId = AllocationId([0xff; 16]);
+const MIN_ID: AllocationId = AllocationId([0; 16]);
+const MAX_ID: AllocationId = AllocationId([0xff; 16]);
 
 impl State {
     /// An allocation.
@@ -33,9 +33,9 @@ impl State {
     }
     /// The allocations of a job by ID, including those of an earlier job with the same name.
     pub fn allocations_by_job(&self, namespace: &str, id: &str) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
-        self.record(namespace, id)
+        self.job_record(namespace, id)
             .into_iter()
-            .flat_map(|record| self.allocations_by_job.range((record.number, LOWEST)..=(record.number, HIGHEST)))
+            .flat_map(|record| self.allocations_by_job.range((record.record_id, MIN_ID)..=(record.record_id, MAX_ID)))
             .filter_map(|(_, id)| self.allocations.get(id))
     }
     /// The allocations of a node by id.
@@ -44,7 +44,7 @@ impl State {
         on_node.into_iter().flat_map(OrdSet::iter).filter_map(|id| self.allocations.get(id))
     }
     /// Adds to the index by node.
-    pub(crate) fn put_on_node(&mut self, node: NodeId, ids: impl IntoIterator<Item = AllocationId>) {
+    pub(crate) fn add_to_node_index(&mut self, node: NodeId, ids: impl IntoIterator<Item = AllocationId>) {
         match self.allocations_by_node.get_mut(&node) {
             Some(on_node) => on_node.extend(ids),
             None => {
@@ -53,7 +53,7 @@ impl State {
         }
     }
     /// Removes an allocation from the index by node.
-    pub(crate) fn take_from_node(&mut self, node: NodeId, id: AllocationId) {
+    pub(crate) fn remove_from_node_index(&mut self, node: NodeId, id: AllocationId) {
         let Some(on_node) = self.allocations_by_node.get_mut(&node) else { return };
         on_node.remove(&id);
         if on_node.is_empty() {
@@ -62,15 +62,11 @@ impl State {
     }
     /// The allocations that an evaluation created or last changed, by ID.
     pub fn allocations_by_evaluation(&self, id: EvaluationId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
-        self.allocations_by_evaluation
-            .range((id, LOWEST)..=(id, HIGHEST))
-            .filter_map(|(_, id)| self.allocations.get(id))
+        self.allocations_by_evaluation.range((id, MIN_ID)..=(id, MAX_ID)).filter_map(|(_, id)| self.allocations.get(id))
     }
     /// The allocations of a deployment by id.
     pub fn allocations_by_deployment(&self, id: DeploymentId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
-        self.allocations_by_deployment
-            .range((id, LOWEST)..=(id, HIGHEST))
-            .filter_map(|(_, id)| self.allocations.get(id))
+        self.allocations_by_deployment.range((id, MIN_ID)..=(id, MAX_ID)).filter_map(|(_, id)| self.allocations.get(id))
     }
     /// Whether an allocation holds resources on its node: its client status is not terminal, and they were not released
     /// to a successor.

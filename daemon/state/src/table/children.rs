@@ -9,7 +9,7 @@ use crate::key::JobKey;
 use crate::state::State;
 
 /// A parent, an idempotency token, and the ID of the child that has it.
-pub(crate) type TokenKey = (JobKey, Text, Text);
+pub(crate) type DispatchTokenKey = (JobKey, Text, Text);
 
 /// Whether a job only creates children and has no allocations of its own.
 pub fn is_parent(job: &Job) -> bool {
@@ -22,12 +22,12 @@ pub(crate) fn is_dispatchable(job: &Job) -> bool {
 }
 
 /// Whether a job has an active periodic schedule.
-pub(crate) fn is_scheduled(job: &Job) -> bool {
+pub(crate) fn has_active_schedule(job: &Job) -> bool {
     job.periodic.as_ref().is_some_and(|periodic| periodic.enabled) && !job.stop && !is_dispatchable(job)
 }
 
 /// The entry of a job in the index of idempotency tokens.
-pub(crate) fn token_key(job: &Job) -> Option<TokenKey> {
+pub(crate) fn dispatch_token_key(job: &Job) -> Option<DispatchTokenKey> {
     (!job.parent_id.is_empty() && !job.dispatch_idempotency_token.is_empty()).then(|| {
         (JobKey::new(&job.namespace, &job.parent_id), job.dispatch_idempotency_token.as_str().into(), job.id.clone())
     })
@@ -49,21 +49,22 @@ impl State {
         if token.is_empty() {
             return None;
         }
-        let from: TokenKey = (JobKey { namespace: namespace.into(), id: parent.into() }, token.into(), Text::default());
-        let (found, found_token, child) = self.dispatch_tokens.range::<_, TokenKey>(from..).next()?;
+        let from: DispatchTokenKey =
+            (JobKey { namespace: namespace.into(), id: parent.into() }, token.into(), Text::default());
+        let (found_parent, found_token, child) = self.dispatch_tokens.range::<_, DispatchTokenKey>(from..).next()?;
         self.job(namespace, child)
-            .filter(|_| found.namespace == *namespace && found.id == *parent && *found_token == *token)
+            .filter(|_| found_parent.namespace == *namespace && found_parent.id == *parent && *found_token == *token)
     }
 
     /// The time after which a job's next launch is due: its last planned launch, or the start of its schedule. `None`
     /// if it has no active schedule.
     pub fn last_launch(&self, namespace: &str, id: &str) -> Option<Time> {
-        scheduled(self.record(namespace, id)?).map(|(_, time)| time)
+        active_schedule(self.job_record(namespace, id)?).map(|(_, time)| time)
     }
 
     /// All jobs with an active schedule, each with its [`Self::last_launch`]. This visits every job.
     pub fn periodic_jobs(&self) -> impl Iterator<Item = (&Arc<Job>, Time)> {
-        self.jobs.values().filter_map(|record| scheduled(record))
+        self.jobs.values().filter_map(|record| active_schedule(record))
     }
 
     /// Whether a child of a job is pending or running.
@@ -76,13 +77,13 @@ impl State {
     pub(crate) fn count_children(&self, key: &JobKey) -> JobChildrenSummary {
         let mut counts = JobChildrenSummary::default();
         for child in self.children(&key.namespace, &key.id) {
-            *child_count(&mut counts, child.status) += 1;
+            *child_counter_mut(&mut counts, child.status) += 1;
         }
         counts
     }
 }
 
-pub(crate) fn child_count(children: &mut JobChildrenSummary, status: JobStatus) -> &mut i64 {
+pub(crate) fn child_counter_mut(children: &mut JobChildrenSummary, status: JobStatus) -> &mut i64 {
     match status {
         JobStatus::Pending => &mut children.pending,
         JobStatus::Running => &mut children.running,
@@ -90,8 +91,8 @@ pub(crate) fn child_count(children: &mut JobChildrenSummary, status: JobStatus) 
     }
 }
 
-fn scheduled(record: &JobRecord) -> Option<(&Arc<Job>, Time)> {
-    let job = record.job.as_ref().filter(|job| is_scheduled(job))?;
+fn active_schedule(record: &JobRecord) -> Option<(&Arc<Job>, Time)> {
+    let job = record.job.as_ref().filter(|job| has_active_schedule(job))?;
     // Snapshots of release 0.1 have no launch times.
     Some((job, if record.last_launch.0 == 0 { Time(job.submit_time) } else { record.last_launch }))
 }

@@ -6,7 +6,7 @@ use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, api_struct};
 
 use super::by_prefix;
 use crate::claim::StoredClaim;
-use crate::key::{JobKey, Pair};
+use crate::key::{JobKey, JobKeyRef};
 use crate::response::Refused;
 use crate::sealed::Sealed;
 use crate::state::State;
@@ -33,7 +33,7 @@ impl StoredCsiVolume {
 impl State {
     /// A CSI volume.
     pub fn csi_volume(&self, namespace: &str, id: &str) -> Option<&Arc<StoredCsiVolume>> {
-        self.csi_volumes.get(&Pair(namespace, id))
+        self.csi_volumes.get(&JobKeyRef(namespace, id))
     }
     /// All CSI volumes by namespace and ID.
     pub fn csi_volumes(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredCsiVolume>> {
@@ -48,7 +48,7 @@ impl State {
         self.csi_volumes().flat_map(|volume| volume.claims.iter().map(move |claim| (volume, claim)))
     }
     /// The CSI volumes that are claimed from a node.
-    pub fn csi_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
+    pub fn csi_volumes_on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
         let from_node = self.csi_volumes_by_node.range((node, JobKey::default())..);
         from_node.take_while(move |(other, _)| *other == node).filter_map(|(_, key)| self.csi_volumes.get(key))
     }
@@ -68,13 +68,13 @@ impl State {
     /// cannot change.
     pub fn check_csi_volume(&self, new: &CSIVolume) -> Result<(), Refused> {
         let id = &new.id;
-        let refuse = |text: String| Err(Refused::State(text.into()));
+        let reject = |text: String| Err(Refused::InvalidState(text.into()));
         if id.is_empty() || new.plugin_id.is_empty() || new.requested_capabilities.is_empty() {
-            return refuse(format!("CSI volume {id:?} needs an ID, a plugin ID and at least one capability"));
+            return reject(format!("CSI volume {id:?} needs an ID, a plugin ID and at least one capability"));
         }
         let Some(stored) = self.csi_volume(&new.namespace, id) else { return Ok(()) };
         if stored.deleting {
-            return refuse(format!("CSI volume {id:?} is being deleted; finish with `nomadctl volume delete {id}`"));
+            return reject(format!("CSI volume {id:?} is being deleted; finish with `nomadctl volume delete {id}`"));
         }
         let old = &stored.volume;
         let immutable = [
@@ -87,12 +87,12 @@ impl State {
             ("clone ID", new.clone_id != old.clone_id),
         ];
         if let Some((field, _)) = immutable.into_iter().find(|(_, differs)| *differs) {
-            return refuse(format!("the {field} of CSI volume {id:?} cannot be updated"));
+            return reject(format!("the {field} of CSI volume {id:?} cannot be updated"));
         }
-        let changes_use = new.mount_options != old.mount_options
+        let affects_claims = new.mount_options != old.mount_options
             || old.requested_capabilities.iter().any(|capability| !new.requested_capabilities.contains(capability));
-        if changes_use && !stored.claims.is_empty() {
-            return refuse(format!(
+        if affects_claims && !stored.claims.is_empty() {
+            return reject(format!(
                 "CSI volume {id:?} is in use, so its mount options cannot change and no capability can be removed"
             ));
         }

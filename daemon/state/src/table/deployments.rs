@@ -19,17 +19,18 @@ impl State {
     }
     /// The deployments of a job, oldest first.
     pub fn deployments_by_job(&self, namespace: &str, id: &str) -> impl DoubleEndedIterator<Item = &Arc<Deployment>> {
-        let bounds = |number: u64| (number, 0, DeploymentId([0; 16]))..=(number, u64::MAX, DeploymentId([0xff; 16]));
-        self.record(namespace, id)
+        let bounds =
+            |record_id: u64| (record_id, 0, DeploymentId([0; 16]))..=(record_id, u64::MAX, DeploymentId([0xff; 16]));
+        self.job_record(namespace, id)
             .into_iter()
-            .flat_map(move |record| self.deployments_by_job.range(bounds(record.number)))
+            .flat_map(move |record| self.deployments_by_job.range(bounds(record.record_id)))
             .filter_map(|(_, _, id)| self.deployments.get(id))
     }
     /// The newest deployment of a job. Those of an earlier job of that name count only while there is no job.
     pub fn latest_deployment(&self, namespace: &str, id: &str) -> Option<&Arc<Deployment>> {
-        let created = self.job(namespace, id).map(|job| job.create_index);
+        let create_index = self.job(namespace, id).map(|job| job.create_index);
         self.deployments_by_job(namespace, id)
-            .rfind(|deployment| created.is_none_or(|created| deployment.job_create_index == created))
+            .rfind(|deployment| create_index.is_none_or(|create_index| deployment.job_create_index == create_index))
     }
     /// The number of a group's canaries that are healthy, not terminal and not replaced.
     pub fn healthy_canaries(&self, group: &DeploymentState) -> i64 {

@@ -22,10 +22,10 @@ impl State {
     }
     /// The evaluations of a job by id.
     pub fn evaluations_by_job(&self, namespace: &str, id: &str) -> impl DoubleEndedIterator<Item = &Arc<Evaluation>> {
-        let bounds = |number: u64| (number, EvaluationId([0; 16]))..=(number, EvaluationId([0xff; 16]));
-        self.record(namespace, id)
+        let bounds = |record_id: u64| (record_id, EvaluationId([0; 16]))..=(record_id, EvaluationId([0xff; 16]));
+        self.job_record(namespace, id)
             .into_iter()
-            .flat_map(move |record| self.evaluations_by_job.range(bounds(record.number)))
+            .flat_map(move |record| self.evaluations_by_job.range(bounds(record.record_id)))
             .filter_map(|(_, id)| self.evaluations.get(id))
     }
     /// The evaluations whose ID starts with a hexadecimal prefix, by ID.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{Allocation, HostVolume, NodeId, TaskGroupHostVolumeClaim, Text, api_struct};
 
-use crate::key::{JobKey, Pair};
+use crate::key::{JobKey, JobKeyRef};
 use crate::state::State;
 
 /// The access mode that allows only one writing allocation.
@@ -32,15 +32,15 @@ impl StoredHostVolume {
     }
 
     /// Its key in the index by name. Names are unique on a node, across namespaces.
-    pub(crate) fn location(&self) -> (Text, NodeId) {
+    pub(crate) fn name_index_key(&self) -> (Text, NodeId) {
         ((&self.volume.name).into(), self.node_id())
     }
 }
 
 /// The index in an allocation's name, such as 3 in `job.group[3]`.
 pub fn allocation_index(allocation: &Allocation) -> u64 {
-    let inside = allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']'));
-    inside.and_then(|number| number.parse().ok()).unwrap_or(0)
+    let digits = allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']'));
+    digits.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 /// Whether two requests for the same host volume exclude each other.
@@ -51,30 +51,30 @@ pub fn host_requests_conflict(left: &VolumeRequest, right: &VolumeRequest) -> bo
 impl State {
     /// A dynamic host volume.
     pub fn host_volume(&self, namespace: &str, id: &str) -> Option<&Arc<StoredHostVolume>> {
-        self.host_volumes.get(&Pair(namespace, id))
+        self.host_volumes.get(&JobKeyRef(namespace, id))
     }
     /// All dynamic host volumes by namespace and ID.
     pub fn host_volumes(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredHostVolume>> {
         self.host_volumes.values()
     }
     /// The dynamic host volumes of a namespace that have a name, by node.
-    pub fn host_volumes_named(&self, namespace: &str, name: &str) -> impl Iterator<Item = &Arc<StoredHostVolume>> {
+    pub fn host_volumes_with_name(&self, namespace: &str, name: &str) -> impl Iterator<Item = &Arc<StoredHostVolume>> {
         let name = Text::from(name);
         let named = self.host_volumes_by_name.range((name.clone(), NodeId::NONE)..=(name, NodeId([0xff; 16])));
         named.filter(move |(_, key)| key.namespace == *namespace).filter_map(|(_, key)| self.host_volumes.get(key))
     }
     /// The dynamic host volume of a name on a node, in whichever namespace.
-    pub fn host_volume_on(&self, node: NodeId, name: &str) -> Option<&Arc<StoredHostVolume>> {
+    pub fn host_volume_on_node(&self, node: NodeId, name: &str) -> Option<&Arc<StoredHostVolume>> {
         self.host_volumes.get(self.host_volumes_by_name.get(&(Text::from(name), node))?)
     }
     /// The allocations that use a host volume and are not client-terminal.
     pub fn host_volume_users(&self, volume: &StoredHostVolume) -> impl Iterator<Item = &Arc<Allocation>> {
         let mut last = None;
-        let uses = self.host_volume_uses(volume.node_id(), &volume.volume.namespace, &volume.volume.name);
+        let uses = self.host_volume_requests(volume.node_id(), &volume.volume.namespace, &volume.volume.name);
         uses.map(|(allocation, _)| allocation).filter(move |user| last.replace(user.id) != Some(user.id))
     }
     /// The requests for a host volume by the allocations on a node that are not client-terminal.
-    pub fn host_volume_uses(
+    pub fn host_volume_requests(
         &self,
         node: NodeId,
         namespace: &str,
@@ -82,7 +82,7 @@ impl State {
     ) -> impl Iterator<Item = (&Arc<Allocation>, &VolumeRequest)> {
         let active = self.allocations_by_node(node).filter(|allocation| !allocation.client_status.is_terminal());
         active.filter(move |allocation| allocation.namespace == *namespace).flat_map(move |allocation| {
-            let group = self.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
+            let group = self.job_for_allocation(allocation).and_then(|job| job.group(&allocation.task_group));
             let requests = group.into_iter().flat_map(|group| group.volumes.values());
             requests
                 .filter(move |request| !request.is_csi() && request.source_for(allocation_index(allocation)) == name)
@@ -94,14 +94,18 @@ impl State {
         self.sticky_claims.values()
     }
     /// The sticky claims of a job.
-    pub fn sticky_claims_of(&self, namespace: &str, job: &str) -> impl Iterator<Item = &Arc<TaskGroupHostVolumeClaim>> {
+    pub fn sticky_claims_by_job(
+        &self,
+        namespace: &str,
+        job: &str,
+    ) -> impl Iterator<Item = &Arc<TaskGroupHostVolumeClaim>> {
         let job = JobKey { namespace: namespace.into(), id: job.into() };
         let from_job = self.sticky_claims.range((job.clone(), Text::default(), Text::default())..);
         from_job.take_while(move |((other, ..), _)| *other == job).map(|(_, claim)| claim)
     }
 
     pub(crate) fn insert_host_volume(&mut self, stored: StoredHostVolume) {
-        self.host_volumes_by_name.insert(stored.location(), stored.key());
+        self.host_volumes_by_name.insert(stored.name_index_key(), stored.key());
         self.host_volumes.insert(stored.key(), Arc::new(stored));
     }
 }

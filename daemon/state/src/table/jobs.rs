@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use nomadd_model::{Allocation, Job, JobSubmission, JobSummary, ScalingEvent, Text, Time};
 
-use crate::key::{JobKey, Pair};
+use crate::key::{JobKey, JobKeyRef};
 use crate::state::State;
 
 /// Everything stored under one job ID.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobRecord {
     /// The ID by which secondary indexes refer to the record.
-    pub(crate) number: u64,
+    pub(crate) record_id: u64,
     pub(crate) job: Option<Arc<Job>>,
     /// Tracked and tagged versions, newest first; the first is `job`.
     pub(crate) versions: Vec<Arc<Job>>,
     /// The versions that allocations refer to, by create index and version.
-    pub(crate) pins: BTreeMap<(u64, u64), Pin>,
+    pub(crate) pins: BTreeMap<(u64, u64), VersionPin>,
     pub(crate) summary: Option<Arc<JobSummary>>,
     pub(crate) submissions: BTreeMap<u64, Arc<JobSubmission>>,
-    pub(crate) scaling: BTreeMap<Text, Arc<Vec<ScalingEvent>>>,
+    pub(crate) scaling_events: BTreeMap<Text, Arc<Vec<ScalingEvent>>>,
     pub(crate) allocations: u32,
     /// The number of non-terminal allocations.
     pub(crate) live_allocations: u32,
@@ -46,7 +46,7 @@ pub struct JobRecord {
 
 /// A version that allocations refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Pin {
+pub(crate) struct VersionPin {
     pub(crate) allocations: u32,
     /// Absent while the version is tracked.
     pub(crate) job: Option<Arc<Job>>,
@@ -54,7 +54,7 @@ pub(crate) struct Pin {
 
 impl JobRecord {
     /// The version of the job that was created at an index.
-    pub(crate) fn version_of(&self, create_index: u64, version: u64) -> Option<&Arc<Job>> {
+    pub(crate) fn find_version(&self, create_index: u64, version: u64) -> Option<&Arc<Job>> {
         let tracked = self.versions.iter().find(|job| job.version == version && job.create_index == create_index);
         tracked.or_else(|| self.pins.get(&(create_index, version)).and_then(|pin| pin.job.as_ref()))
     }
@@ -64,8 +64,8 @@ impl JobRecord {
 }
 
 impl State {
-    pub(crate) fn record(&self, namespace: &str, id: &str) -> Option<&Arc<JobRecord>> {
-        self.jobs.get(&Pair(namespace, id))
+    pub(crate) fn job_record(&self, namespace: &str, id: &str) -> Option<&Arc<JobRecord>> {
+        self.jobs.get(&JobKeyRef(namespace, id))
     }
     fn records_from(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = (&JobKey, &Arc<JobRecord>)> {
         self.jobs.range::<_, JobKey>(JobKey { namespace: namespace.into(), id: prefix.into() }..)
@@ -73,14 +73,14 @@ impl State {
 
     /// A job in its current version.
     pub fn job(&self, namespace: &str, id: &str) -> Option<&Arc<Job>> {
-        self.record(namespace, id)?.job.as_ref()
+        self.job_record(namespace, id)?.job.as_ref()
     }
     /// All jobs by namespace and id.
     pub fn jobs(&self) -> impl DoubleEndedIterator<Item = &Arc<Job>> {
         self.jobs.values().filter_map(|record| record.job.as_ref())
     }
     /// The jobs of a namespace by id.
-    pub fn jobs_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<Job>> {
+    pub fn jobs_in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<Job>> {
         self.jobs_by_prefix(namespace, "")
     }
     /// The jobs of a namespace whose ID starts with a prefix, by ID.
@@ -101,31 +101,31 @@ impl State {
     /// A version of a job: tracked, tagged, or referred to by an allocation. After a purge the newest job of that name
     /// comes first.
     pub fn job_version(&self, namespace: &str, id: &str, version: u64) -> Option<&Arc<Job>> {
-        let record = self.record(namespace, id)?;
+        let record = self.job_record(namespace, id)?;
         let tracked = record.versions.iter().find(|job| job.version == version);
         tracked.or_else(|| {
             record.pins.iter().rev().find(|((_, pinned), _)| *pinned == version).and_then(|(_, pin)| pin.job.as_ref())
         })
     }
     /// The job version that an allocation runs.
-    pub fn job_of(&self, allocation: &Allocation) -> Option<&Arc<Job>> {
-        self.record(&allocation.namespace, &allocation.job_id)?
-            .version_of(allocation.job_create_index, allocation.job_version)
+    pub fn job_for_allocation(&self, allocation: &Allocation) -> Option<&Arc<Job>> {
+        self.job_record(&allocation.namespace, &allocation.job_id)?
+            .find_version(allocation.job_create_index, allocation.job_version)
     }
     /// The tracked and tagged versions of a job, newest first.
     pub fn job_versions(&self, namespace: &str, id: &str) -> impl Iterator<Item = &Arc<Job>> {
-        self.record(namespace, id).into_iter().flat_map(|record| record.versions.iter())
+        self.job_record(namespace, id).into_iter().flat_map(|record| record.versions.iter())
     }
     /// The counts of a job's allocations.
     pub fn job_summary(&self, namespace: &str, id: &str) -> Option<&Arc<JobSummary>> {
-        self.record(namespace, id)?.summary.as_ref()
+        self.job_record(namespace, id)?.summary.as_ref()
     }
     /// The submitted source of a job version.
     pub fn job_submission(&self, namespace: &str, id: &str, version: u64) -> Option<&Arc<JobSubmission>> {
-        self.record(namespace, id)?.submissions.get(&version)
+        self.job_record(namespace, id)?.submissions.get(&version)
     }
     /// The scaling events of a job, by group, newest first.
     pub fn scaling_events(&self, namespace: &str, id: &str) -> impl Iterator<Item = (&Text, &Arc<Vec<ScalingEvent>>)> {
-        self.record(namespace, id).into_iter().flat_map(|record| record.scaling.iter())
+        self.job_record(namespace, id).into_iter().flat_map(|record| record.scaling_events.iter())
     }
 }

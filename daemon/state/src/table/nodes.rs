@@ -45,9 +45,9 @@ pub struct NodeTable(OrdMap<NodeId, Arc<NodeRecord>>);
 #[derive(Clone, Copy, Debug)]
 pub enum NodeChange<'a> {
     /// It was modified.
-    Changed(&'a Arc<NodeRecord>),
+    Modified(&'a Arc<NodeRecord>),
     /// It was added or removed.
-    Other,
+    AddedOrRemoved,
 }
 
 impl NodeRecord {
@@ -77,8 +77,8 @@ impl State {
     /// The changes since an earlier snapshot, by ID. The cost is proportional to the number of changes, not of nodes.
     pub fn node_changes<'a>(&'a self, since: &'a NodeTable) -> impl Iterator<Item = NodeChange<'a>> {
         since.0.diff(&self.nodes).map(|difference| match difference {
-            DiffItem::Update { new: (_, record), .. } => NodeChange::Changed(record),
-            DiffItem::Add(..) | DiffItem::Remove(..) => NodeChange::Other,
+            DiffItem::Update { new: (_, record), .. } => NodeChange::Modified(record),
+            DiffItem::Add(..) | DiffItem::Remove(..) => NodeChange::AddedOrRemoved,
         })
     }
     /// All node records by ID.

@@ -10,7 +10,7 @@ use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstanc
 use crate::state::State;
 
 /// How many rows of the same service are searched for fields to share.
-const NEIGHBOURS: usize = 8;
+const MAX_SHARING_CANDIDATES: usize = 8;
 
 api_struct! {
     /// Names a service. Provider consul has one catalog for all namespaces and ignores case.
@@ -35,7 +35,7 @@ impl ServiceKey {
     }
 
     /// The service that an instance belongs to.
-    pub fn of(instance: &ServiceInstance) -> Self {
+    pub fn for_instance(instance: &ServiceInstance) -> Self {
         match instance.provider {
             Provider::Nomad => Self::nomad(&instance.namespace, &instance.name),
             Provider::Consul => Self::consul(&instance.name),
@@ -45,7 +45,7 @@ impl ServiceKey {
 
 /// The fields that the instances of a service usually have in common.
 #[derive(Debug, PartialEq)]
-struct Common {
+struct SharedFields {
     key: Arc<ServiceKey>,
     /// The fields that [`ServiceRow`] does not store itself; the others are zero here.
     instance: ServiceInstance,
@@ -54,7 +54,7 @@ struct Common {
 /// One stored instance.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ServiceRow {
-    common: Arc<Common>,
+    common: Arc<SharedFields>,
     pub(crate) id: Text,
     pub(crate) alloc_id: AllocationId,
     node_id: NodeId,
@@ -109,30 +109,33 @@ impl ServiceTable {
         self.by_name.iter().flat_map(|(key, id)| self.rows_for(key, *id))
     }
 
-    pub(crate) fn named<'a>(&'a self, key: &ServiceKey) -> impl Iterator<Item = &'a Arc<ServiceRow>> + use<'a> {
+    pub(crate) fn rows_by_service<'a>(
+        &'a self,
+        key: &ServiceKey,
+    ) -> impl Iterator<Item = &'a Arc<ServiceRow>> + use<'a> {
         self.names.get_key_value(key).into_iter().flat_map(|(key, _)| {
             let range = (key.clone(), AllocationId::NONE)..=(key.clone(), AllocationId([0xff; 16]));
             self.by_name.range(range).flat_map(|(key, id)| self.rows_for(key, *id))
         })
     }
 
-    pub(crate) fn of_allocation(&self, id: AllocationId) -> &[Arc<ServiceRow>] {
+    pub(crate) fn rows_by_allocation(&self, id: AllocationId) -> &[Arc<ServiceRow>] {
         self.by_allocation.get(&id).map_or(&[], |rows| rows)
     }
 
     fn rows_for(&self, key: &Arc<ServiceKey>, id: AllocationId) -> &[Arc<ServiceRow>] {
-        let rows = self.of_allocation(id);
+        let rows = self.rows_by_allocation(id);
         &rows[rows.partition_point(|row| row.key() < key)..rows.partition_point(|row| row.key() <= key)]
     }
 
     /// Stores an instance, replacing the one with the same name, allocation and ID. The caller sets the name's index.
     pub(crate) fn insert(&mut self, instance: ServiceInstance) -> Arc<ServiceKey> {
-        let row = Arc::new(self.compact(instance));
+        let row = Arc::new(self.to_row(instance));
         let (key, id) = (row.key().clone(), row.alloc_id);
         if !self.names.contains_key(&key) {
             self.names.insert(key.clone(), 0);
         }
-        let mut rows = self.of_allocation(id).to_vec();
+        let mut rows = self.rows_by_allocation(id).to_vec();
         match rows.binary_search_by(|old| (old.key(), &old.id).cmp(&(&key, &row.id))) {
             Ok(position) => rows[position] = row,
             Err(position) => rows.insert(position, row),
@@ -144,7 +147,8 @@ impl ServiceTable {
 
     pub(crate) fn remove(&mut self, row: &Arc<ServiceRow>) {
         let id = row.alloc_id;
-        let rest: Vec<_> = self.of_allocation(id).iter().filter(|other| !Arc::ptr_eq(other, row)).cloned().collect();
+        let rest: Vec<_> =
+            self.rows_by_allocation(id).iter().filter(|other| !Arc::ptr_eq(other, row)).cloned().collect();
         match rest.is_empty() {
             true => self.by_allocation.remove(&id),
             false => self.by_allocation.insert(id, rest.into()),
@@ -156,34 +160,38 @@ impl ServiceTable {
 
     /// Records a change to a service, and removes its name once it has no instances.
     pub(crate) fn mark_changed(&mut self, key: &ServiceKey, index: u64) {
-        if self.named(key).next().is_none() {
+        if self.rows_by_service(key).next().is_none() {
             self.names.remove(key);
             self.removed_index = index;
-        } else if let Some(changed) = self.names.get_mut(key) {
-            *changed = index;
+        } else if let Some(modify_index) = self.names.get_mut(key) {
+            *modify_index = index;
         }
     }
 
-    fn compact(&self, mut instance: ServiceInstance) -> ServiceRow {
+    fn to_row(&self, mut instance: ServiceInstance) -> ServiceRow {
         use std::mem::take;
-        let key = ServiceKey::of(&instance);
+        let key = ServiceKey::for_instance(&instance);
         let key = self.names.get_key_value(&key).map_or_else(|| Arc::new(key), |(existing, _)| existing.clone());
-        let neighbours: Vec<_> = self.named(&key).take(NEIGHBOURS).collect();
+        let candidates: Vec<_> = self.rows_by_service(&key).take(MAX_SHARING_CANDIDATES).collect();
         let mut checks = take(&mut instance.checks);
-        if let Some(first) = neighbours.first() {
+        if let Some(first) = candidates.first() {
             for (check, existing) in checks.iter_mut().zip(first.checks.iter()) {
-                share(&mut check.name, &existing.name);
-                share(&mut check.kind, &existing.kind);
-                share(&mut check.output, &existing.output);
+                share_if_equal(&mut check.name, &existing.name);
+                share_if_equal(&mut check.kind, &existing.kind);
+                share_if_equal(&mut check.output, &existing.output);
             }
-            instance.tags.iter_mut().zip(&first.common().tags).for_each(|(tag, existing)| share(tag, existing));
-            share(&mut instance.namespace, &first.common().namespace);
-            share(&mut instance.job_id, &first.common().job_id);
-            share(&mut instance.datacenter, &first.common().datacenter);
+            instance
+                .tags
+                .iter_mut()
+                .zip(&first.common().tags)
+                .for_each(|(tag, existing)| share_if_equal(tag, existing));
+            share_if_equal(&mut instance.namespace, &first.common().namespace);
+            share_if_equal(&mut instance.job_id, &first.common().job_id);
+            share_if_equal(&mut instance.datacenter, &first.common().datacenter);
         }
-        share(&mut instance.name, &key.name);
+        share_if_equal(&mut instance.name, &key.name);
         instance.tags.shrink_to_fit();
-        let same_checks = neighbours.iter().find(|row| *row.checks == *checks);
+        let same_checks = candidates.iter().find(|row| *row.checks == *checks);
         ServiceRow {
             id: take(&mut instance.id),
             alloc_id: take(&mut instance.alloc_id),
@@ -193,15 +201,15 @@ impl ServiceTable {
             checks: same_checks.map_or_else(|| checks.into(), |row| row.checks.clone()),
             create_index: take(&mut instance.create_index),
             modify_index: take(&mut instance.modify_index),
-            common: match neighbours.iter().find(|row| *row.common() == instance) {
+            common: match candidates.iter().find(|row| *row.common() == instance) {
                 Some(row) => row.common.clone(),
-                None => Arc::new(Common { key, instance }),
+                None => Arc::new(SharedFields { key, instance }),
             },
         }
     }
 }
 
-fn share(text: &mut Text, existing: &Text) {
+fn share_if_equal(text: &mut Text, existing: &Text) {
     if text == existing {
         *text = existing.clone();
     }
@@ -210,12 +218,12 @@ fn share(text: &mut Text, existing: &Text) {
 impl State {
     /// The instances of a service, by allocation and ID.
     pub fn service_instances<'a>(&'a self, key: &ServiceKey) -> impl Iterator<Item = ServiceInstance> + use<'a> {
-        self.services.named(key).map(|row| row.instance())
+        self.services.rows_by_service(key).map(|row| row.instance())
     }
     /// An index that rises with every change of a service's instances or of their nodes, removals included.
     pub fn service_index(&self, key: &ServiceKey) -> u64 {
-        let changed = self.services.names.get(key).copied().unwrap_or(self.services.removed_index);
-        changed.max(self.oldest_table_index())
+        let modify_index = self.services.names.get(key).copied().unwrap_or(self.services.removed_index);
+        modify_index.max(self.min_table_index())
     }
     /// All services that have instances, by provider, namespace and name.
     pub fn service_keys(&self) -> impl Iterator<Item = &ServiceKey> {
@@ -226,16 +234,16 @@ impl State {
         self.services.rows().map(|row| row.instance())
     }
     /// The instances of both providers whose job is in a namespace.
-    pub fn services_in(&self, namespace: &str) -> impl Iterator<Item = ServiceInstance> {
+    pub fn services_in_namespace(&self, namespace: &str) -> impl Iterator<Item = ServiceInstance> {
         self.services.rows().filter(move |row| row.common().namespace == *namespace).map(|row| row.instance())
     }
     /// The instances of an allocation.
-    pub fn services_of_allocation(&self, id: AllocationId) -> impl Iterator<Item = ServiceInstance> {
-        self.services.of_allocation(id).iter().map(|row| row.instance())
+    pub fn services_by_allocation(&self, id: AllocationId) -> impl Iterator<Item = ServiceInstance> {
+        self.services.rows_by_allocation(id).iter().map(|row| row.instance())
     }
     /// The instances on a node.
-    pub fn services_of_node(&self, node: NodeId) -> impl Iterator<Item = ServiceInstance> {
-        self.allocations_by_node(node).flat_map(|allocation| self.services_of_allocation(allocation.id))
+    pub fn services_by_node(&self, node: NodeId) -> impl Iterator<Item = ServiceInstance> {
+        self.allocations_by_node(node).flat_map(|allocation| self.services_by_allocation(allocation.id))
     }
     /// How many instances there are.
     pub fn service_count(&self) -> usize {

@@ -22,7 +22,7 @@ pub(crate) const BUILT_IN_POOLS: [(&str, &str); 2] =
 pub(crate) const NODE_IDENTITY_TTL: Duration = Duration::from_secs(24 * 3600);
 
 impl State {
-    pub(crate) fn add_built_in(&mut self) {
+    pub(crate) fn add_defaults(&mut self) {
         let namespace = Namespace {
             name: DEFAULT_NAMESPACE.to_owned(),
             description: "Default shared namespace".to_owned(),
@@ -59,8 +59,8 @@ impl State {
     }
     /// Whether memory oversubscription is enabled in a node pool. The pool's setting overrides the cluster's.
     pub fn memory_oversubscription(&self, pool: &str) -> bool {
-        let of_pool = self.node_pool(pool).and_then(|pool| pool.scheduler_configuration.as_ref());
-        of_pool
+        let pool_config = self.node_pool(pool).and_then(|pool| pool.scheduler_configuration.as_ref());
+        pool_config
             .and_then(|configuration| configuration.memory_oversubscription_enabled)
             .unwrap_or(self.scheduler_configuration.memory_oversubscription_enabled)
     }

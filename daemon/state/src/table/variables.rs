@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nomadd_model::{KeyId, VariableMetadata, api_struct};
 
 use super::by_prefix;
-use crate::key::Pair;
+use crate::key::JobKeyRef;
 use crate::sealed::Sealed;
 use crate::state::State;
 
@@ -22,7 +22,7 @@ api_struct! {
 impl State {
     /// A variable.
     pub fn variable(&self, namespace: &str, path: &str) -> Option<&Arc<StoredVariable>> {
-        self.variables.get(&Pair(namespace, path))
+        self.variables.get(&JobKeyRef(namespace, path))
     }
     /// All variables by namespace and path.
     pub fn variables(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredVariable>> {

@@ -21,7 +21,7 @@ impl State {
         if by_name != table.by_name {
             problems.push("the index of service instances by name differs from the instances".to_owned());
         }
-        for key in table.names.keys().filter(|key| table.named(key).next().is_none()) {
+        for key in table.names.keys().filter(|key| table.rows_by_service(key).next().is_none()) {
             problems.push(format!("service {} is listed without instances", key.name));
         }
     }
@@ -66,7 +66,7 @@ impl State {
         if by_node != self.csi_volumes_by_node {
             problems.push("the index of CSI volumes by node differs from the claims".to_owned());
         }
-        let by_name: OrdMap<_, _> = self.host_volumes().map(|stored| (stored.location(), stored.key())).collect();
+        let by_name: OrdMap<_, _> = self.host_volumes().map(|stored| (stored.name_index_key(), stored.key())).collect();
         if by_name != self.host_volumes_by_name || by_name.len() != self.host_volumes.len() {
             problems.push("the index of host volumes by name differs from the volumes".to_owned());
         }

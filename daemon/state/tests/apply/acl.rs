@@ -7,8 +7,8 @@ fn token(accessor: &str, secret: &str) -> AclToken {
 }
 
 #[test]
-fn a_token_is_found_by_its_current_secret_only_and_events_never_carry_it() {
-    let mut cluster = Cluster::new();
+fn finds_a_token_by_its_current_secret_and_redacts_it_in_events() {
+    let mut cluster = TestCluster::new();
     let upsert = |secret| Command::AclUpsert(AclUpsert { tokens: vec![token("a", secret)], ..AclUpsert::default() });
     cluster.expect_accepted(upsert("hunter1"));
     let applied = cluster.expect_accepted(upsert("hunter2"));
@@ -32,7 +32,7 @@ fn a_token_is_found_by_its_current_secret_only_and_events_never_carry_it() {
 
 #[test]
 fn a_second_bootstrap_needs_the_index_of_the_first() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     let bootstrap = |name, reset_index| Command::AclBootstrap(AclBootstrap { token: token(name, name), reset_index });
     cluster.expect_accepted(bootstrap("a", 0));
     let index = cluster.index;
@@ -46,8 +46,8 @@ fn a_second_bootstrap_needs_the_index_of_the_first() {
 }
 
 #[test]
-fn an_auth_method_takes_its_binding_rules_with_it() {
-    let mut cluster = Cluster::new();
+fn deleting_an_auth_method_deletes_its_binding_rules() {
+    let mut cluster = TestCluster::new();
     let rule = |number, method: &str| AclBindingRule {
         id: ObjectId([number; 16]),
         auth_method: method.into(),

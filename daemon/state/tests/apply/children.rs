@@ -4,12 +4,12 @@ use nomadd_model::spec::ParameterizedJobConfig;
 
 use crate::*;
 
-fn periodic(job: &mut Job, prohibit_overlap: bool) {
+fn make_periodic(job: &mut Job, prohibit_overlap: bool) {
     job.kind = JobType::Batch;
     job.periodic = Some(PeriodicConfig { enabled: true, prohibit_overlap, ..PeriodicConfig::default() });
 }
 
-fn parameterized(job: &mut Job) {
+fn make_parameterized(job: &mut Job) {
     job.kind = JobType::Batch;
     job.parameterized_job = Some(ParameterizedJobConfig::default());
     job.meta = [("kept", "a"), ("set", "b")].map(|(key, value)| (key.to_owned(), value.to_owned())).into();
@@ -38,33 +38,36 @@ fn dispatch(number: u8, token: &str) -> JobDispatch {
     }
 }
 
-fn child(cluster: &mut Cluster, command: Command) -> (String, ChildOutcome) {
+fn apply_child_command(cluster: &mut TestCluster, command: Command) -> (String, ChildOutcome) {
     match cluster.expect_accepted(command).response {
         Response::Child { id, outcome, .. } => (id.to_string(), outcome),
         other => panic!("{other:?}"),
     }
 }
 
-fn deregister(cluster: &mut Cluster, id: &str, purge: bool) {
+fn deregister(cluster: &mut TestCluster, id: &str, purge: bool) {
     let command = JobDeregister { namespace: "default".into(), id: id.into(), purge, ..JobDeregister::default() };
     cluster.expect_accepted(Command::JobDeregister(command));
 }
 
 #[test]
-fn a_planned_time_launches_once_even_after_its_child_is_gone() {
-    let mut cluster = Cluster::new();
-    cluster.register_with(|job| periodic(job, false));
+fn a_launch_time_is_not_repeated_after_its_child_is_purged() {
+    let mut cluster = TestCluster::new();
+    cluster.register_with(|job| make_periodic(job, false));
     assert_eq!(
         (cluster.state.last_launch("default", "j"), cluster.job().status),
         (Some(cluster.now()), JobStatus::Running)
     );
-    assert_eq!(child(&mut cluster, launch("j", 5, false)), ("j/periodic-5".to_owned(), ChildOutcome::Created));
+    assert_eq!(
+        apply_child_command(&mut cluster, launch("j", 5, false)),
+        ("j/periodic-5".to_owned(), ChildOutcome::Created)
+    );
     let created = cluster.state.job("default", "j/periodic-5").unwrap();
     assert_eq!((&created.name, created.parent_id.as_str(), &created.periodic), (&created.id, "j", &None));
     assert_eq!(cluster.state.evaluation(EvaluationId([5; 16])).unwrap().triggered_by, Trigger::PeriodicJob);
     deregister(&mut cluster, "j/periodic-5", true);
     for second in [5, 4] {
-        assert_eq!(child(&mut cluster, launch("j", second, false)).1, ChildOutcome::Duplicate);
+        assert_eq!(apply_child_command(&mut cluster, launch("j", second, false)).1, ChildOutcome::Duplicate);
     }
     assert_eq!(cluster.state.children("default", "j").count(), 0);
     let counts = cluster.state.job_summary("default", "j").unwrap().children.clone().unwrap();
@@ -73,62 +76,68 @@ fn a_planned_time_launches_once_even_after_its_child_is_gone() {
 
 #[test]
 fn prohibit_overlap_skips_a_time_permanently_but_not_a_forced_launch() {
-    let mut cluster = Cluster::new();
-    cluster.register_with(|job| periodic(job, true));
-    child(&mut cluster, launch("j", 1, false));
-    assert_eq!(child(&mut cluster, launch("j", 2, false)).1, ChildOutcome::Overlap);
-    assert_eq!(child(&mut cluster, launch("j", 9, true)).1, ChildOutcome::Created);
+    let mut cluster = TestCluster::new();
+    cluster.register_with(|job| make_periodic(job, true));
+    apply_child_command(&mut cluster, launch("j", 1, false));
+    assert_eq!(apply_child_command(&mut cluster, launch("j", 2, false)).1, ChildOutcome::Overlap);
+    assert_eq!(apply_child_command(&mut cluster, launch("j", 9, true)).1, ChildOutcome::Created);
     assert_eq!(cluster.state.last_launch("default", "j"), Some(Time(2_000_000_000)));
     deregister(&mut cluster, "j", true);
-    cluster.register_with(|job| periodic(job, true));
-    assert_eq!(child(&mut cluster, launch("j", 3, false)).1, ChildOutcome::Overlap, "the children outlive a purge");
+    cluster.register_with(|job| make_periodic(job, true));
+    assert_eq!(
+        apply_child_command(&mut cluster, launch("j", 3, false)).1,
+        ChildOutcome::Overlap,
+        "the children outlive a purge"
+    );
 }
 
 #[test]
 fn the_schedule_restarts_only_when_it_changes_or_was_stopped() {
-    let mut cluster = Cluster::new();
-    cluster.register_with(|job| periodic(job, false));
+    let mut cluster = TestCluster::new();
+    cluster.register_with(|job| make_periodic(job, false));
     let first = cluster.now();
     cluster.register_with(|job| {
-        periodic(job, false);
+        make_periodic(job, false);
         job.priority = 70;
     });
     assert_eq!(cluster.state.last_launch("default", "j"), Some(first));
     deregister(&mut cluster, "j", false);
     assert_eq!(cluster.expect_refused(launch("j", 1, true)).to_string(), "can't force run non-tracked job");
-    cluster.register_with(|job| periodic(job, false));
+    cluster.register_with(|job| make_periodic(job, false));
     assert_eq!(cluster.state.last_launch("default", "j"), Some(cluster.now()));
 }
 
 #[test]
-fn a_token_has_one_child_for_as_long_as_that_is_stored() {
-    let mut cluster = Cluster::new();
-    cluster.register_with(parameterized);
-    let send = |cluster: &mut Cluster, number, token| child(cluster, Command::JobDispatch(dispatch(number, token)));
-    assert_eq!(send(&mut cluster, 1, "t").1, ChildOutcome::Created);
+fn idempotency_token_deduplicates_while_the_child_is_stored() {
+    let mut cluster = TestCluster::new();
+    cluster.register_with(make_parameterized);
+    let try_dispatch = |cluster: &mut TestCluster, number, token| {
+        apply_child_command(cluster, Command::JobDispatch(dispatch(number, token)))
+    };
+    assert_eq!(try_dispatch(&mut cluster, 1, "t").1, ChildOutcome::Created);
     let created = cluster.state.job("default", "j/dispatch-1").unwrap();
     assert_eq!((created.dispatched, created.meta["kept"].as_str(), created.meta["set"].as_str()), (true, "a", "c"));
-    assert_eq!(send(&mut cluster, 2, "t"), ("j/dispatch-1".to_owned(), ChildOutcome::Duplicate));
+    assert_eq!(try_dispatch(&mut cluster, 2, "t"), ("j/dispatch-1".to_owned(), ChildOutcome::Duplicate));
     assert_eq!(cluster.state.evaluation_count(), 1);
     for (number, token) in [(3, "s"), (4, ""), (5, "")] {
-        assert_eq!(send(&mut cluster, number, token).1, ChildOutcome::Created);
+        assert_eq!(try_dispatch(&mut cluster, number, token).1, ChildOutcome::Created);
     }
     deregister(&mut cluster, "j/dispatch-1", true);
-    assert_eq!(send(&mut cluster, 6, "t").1, ChildOutcome::Created);
+    assert_eq!(try_dispatch(&mut cluster, 6, "t").1, ChildOutcome::Created);
     assert_eq!(cluster.expect_refused(Command::JobDispatch(dispatch(6, ""))), Refused::JobExists);
     let stale = JobDispatch { parent_modify_index: 1, ..dispatch(7, "") };
     assert!(matches!(cluster.expect_refused(Command::JobDispatch(stale)), Refused::JobModified { .. }));
 }
 
 #[test]
-fn the_dispatch_of_a_periodic_job_makes_a_periodic_child() {
-    let mut cluster = Cluster::new();
+fn dispatching_a_periodic_job_creates_a_periodic_child() {
+    let mut cluster = TestCluster::new();
     cluster.register_with(|job| {
-        parameterized(job);
-        periodic(job, false);
+        make_parameterized(job);
+        make_periodic(job, false);
     });
-    child(&mut cluster, Command::JobDispatch(dispatch(1, "t")));
+    apply_child_command(&mut cluster, Command::JobDispatch(dispatch(1, "t")));
     let scheduled: Vec<_> = cluster.state.periodic_jobs().map(|(job, _)| (job.id.as_str(), job.status)).collect();
     assert_eq!((scheduled, cluster.state.evaluation_count()), (vec![("j/dispatch-1", JobStatus::Running)], 0));
-    assert_eq!(child(&mut cluster, launch("j/dispatch-1", 8, false)).0, "j/dispatch-1/periodic-8");
+    assert_eq!(apply_child_command(&mut cluster, launch("j/dispatch-1", 8, false)).0, "j/dispatch-1/periodic-8");
 }

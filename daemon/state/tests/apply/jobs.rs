@@ -2,27 +2,27 @@
 
 use crate::*;
 
-fn purge(cluster: &mut Cluster) {
+fn purge(cluster: &mut TestCluster) {
     let purge = JobDeregister { namespace: "default".into(), id: "j".into(), purge: true, ..JobDeregister::default() };
     cluster.apply(Command::JobDeregister(purge));
 }
 
 #[test]
-fn the_same_specification_makes_no_version_and_another_does() {
-    let mut cluster = Cluster::new();
+fn only_a_changed_spec_creates_a_version() {
+    let mut cluster = TestCluster::new();
     let first = cluster.register(1);
     assert!(matches!(first.response, Response::Job { version: 0, changed: true, .. }), "{:?}", first.response);
     let created = cluster.index;
-    let again = cluster.register_with(|job| {
+    let unchanged = cluster.register_with(|job| {
         job.task_groups[0].count = 1;
         job.submit_time = 99;
     });
-    assert!(matches!(again.response, Response::Job { version: 0, changed: false, .. }), "{:?}", again.response);
+    assert!(matches!(unchanged.response, Response::Job { version: 0, changed: false, .. }), "{:?}", unchanged.response);
     assert_eq!(cluster.state.table_index(Table::Jobs), created, "nothing was written");
     cluster.register(2);
     let job = cluster.job();
     assert_eq!((job.version, job.create_index, job.job_modify_index), (1, created, cluster.index));
-    let refused = |enforced_index| {
+    let register_enforcing = |enforced_index| {
         Command::JobRegister(JobRegister {
             job: job.clone(),
             enforce_index: Some(enforced_index),
@@ -33,15 +33,15 @@ fn the_same_specification_makes_no_version_and_another_does() {
         (0, "Enforcing job modify index 0: job already exists".to_owned()),
         (5, format!("Enforcing job modify index 5: job exists with conflicting job modify index: {}", cluster.index)),
     ] {
-        let applied = cluster.apply(refused(enforced_index));
+        let applied = cluster.apply(register_enforcing(enforced_index));
         assert_eq!(applied.response.refused().unwrap().to_string(), text);
         assert!(applied.changes.is_empty() && applied.events.is_empty());
     }
 }
 
 #[test]
-fn six_versions_are_kept_and_the_newest_stable_one_and_tagged_ones_stay() {
-    let mut cluster = Cluster::new();
+fn retains_six_versions_plus_the_newest_stable_and_tagged_ones() {
+    let mut cluster = TestCluster::new();
     cluster.register(0);
     cluster.place(&[(1, 10)]);
     cluster.apply(Command::JobStability(JobStability {
@@ -73,43 +73,43 @@ fn six_versions_are_kept_and_the_newest_stable_one_and_tagged_ones_stay() {
     let versions: Vec<u64> = cluster.state.job_versions("default", "j").map(|job| job.version).collect();
     assert_eq!(versions, [9, 8, 7, 6, 5, 3, 1]);
     assert!(cluster.state.job_version("default", "j", 2).is_none());
-    let pinned_job = cluster.state.job_of(cluster.allocation(1)).unwrap();
+    let pinned_job = cluster.state.job_for_allocation(cluster.stored_allocation(1)).unwrap();
     assert_eq!(pinned_job.version, 0, "an allocation keeps its version readable");
-    let taken = cluster.apply(Command::JobVersionTag(JobVersionTagSet {
+    let duplicate_tag = cluster.apply(Command::JobVersionTag(JobVersionTagSet {
         namespace: "default".into(),
         id: "j".into(),
         version: 9,
         tag: Some(spec::JobVersionTag { name: "good".into(), ..Default::default() }),
         name: "".into(),
     }));
-    assert!(matches!(taken.response.refused(), Some(Refused::TagTaken { .. })));
+    assert!(matches!(duplicate_tag.response.refused(), Some(Refused::TagExists { .. })));
 }
 
 #[test]
 fn the_status_of_a_job_follows_its_evaluations_and_allocations() {
-    let mut cluster = Cluster::new();
-    let status = |cluster: &Cluster| cluster.job().status;
+    let mut cluster = TestCluster::new();
+    let status = |cluster: &TestCluster| cluster.job().status;
     cluster.register(1);
     assert_eq!(status(&cluster), JobStatus::Pending);
-    cluster.evaluate(EvaluationStatus::Pending, 1);
+    cluster.upsert_evaluation(EvaluationStatus::Pending, 1);
     cluster.place(&[(1, 10)]);
     assert_eq!(status(&cluster), JobStatus::Running);
-    cluster.evaluate(EvaluationStatus::Complete, 0);
+    cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
     cluster.set_client_status(1, ClientStatus::Running);
     let spec_index = cluster.job().job_modify_index;
     cluster.set_client_status(1, ClientStatus::Complete);
     assert_eq!(status(&cluster), JobStatus::Dead);
     assert_eq!(cluster.job().job_modify_index, spec_index);
     assert_eq!(cluster.job().modify_index, cluster.index);
-    cluster.evaluate(EvaluationStatus::Pending, 0);
+    cluster.upsert_evaluation(EvaluationStatus::Pending, 0);
     assert_eq!(status(&cluster), JobStatus::Pending);
-    cluster.evaluate(EvaluationStatus::Complete, 0);
+    cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
     purge(&mut cluster);
     assert!(cluster.state.job("default", "j").is_none());
-    assert!(cluster.state.job_of(cluster.allocation(1)).is_some());
+    assert!(cluster.state.job_for_allocation(cluster.stored_allocation(1)).is_some());
     cluster.apply(Command::EvaluationDelete(EvaluationDelete {
         evaluations: vec![EvaluationId([7; 16])],
-        allocations: vec![allocation(1)],
+        allocations: vec![allocation_id(1)],
     }));
     assert_eq!(cluster.state.allocations_by_job("default", "j").count(), 0);
     cluster.register(1);
@@ -117,19 +117,22 @@ fn the_status_of_a_job_follows_its_evaluations_and_allocations() {
 }
 
 #[test]
-fn a_job_is_counted_where_its_newest_version_belongs() {
-    let mut cluster = Cluster::new();
-    let children = |cluster: &Cluster, parent_id: &str| {
+fn a_child_is_counted_under_the_parent_of_its_newest_version() {
+    let mut cluster = TestCluster::new();
+    let children = |cluster: &TestCluster, parent_id: &str| {
         let summary = cluster.state.job_summary("default", parent_id).unwrap();
-        let counted = summary.children.as_ref().map_or(0, |counts| counts.pending);
-        (cluster.state.children("default", parent_id).count(), counted)
+        let pending_count = summary.children.as_ref().map_or(0, |counts| counts.pending);
+        (cluster.state.children("default", parent_id).count(), pending_count)
     };
     for parent in ["p", "q"] {
         cluster.register_with(|job| job.id = parent.into());
     }
-    for (parent, of_p, of_q) in [("", 0, 0), ("p", 1, 0), ("q", 0, 1), ("", 0, 0), ("q", 0, 1)] {
+    for (parent, p_children, q_children) in [("", 0, 0), ("p", 1, 0), ("q", 0, 1), ("", 0, 0), ("q", 0, 1)] {
         cluster.register_with(|job| job.parent_id = parent.into());
-        assert_eq!((children(&cluster, "p"), children(&cluster, "q")), ((of_p, of_p as i64), (of_q, of_q as i64)));
+        assert_eq!(
+            (children(&cluster, "p"), children(&cluster, "q")),
+            ((p_children, p_children as i64), (q_children, q_children as i64))
+        );
         let mut bytes = Vec::new();
         snapshot::write(&cluster.state, &mut bytes).unwrap();
         assert!(snapshot::read(bytes.as_slice()).unwrap() == cluster.state, "the snapshot round-trips");
@@ -143,9 +146,9 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
     for (kind, stopped, is_deleted) in
         [(JobType::Service, false, false), (JobType::Service, true, true), (JobType::Batch, false, true)]
     {
-        let mut cluster = Cluster::new();
+        let mut cluster = TestCluster::new();
         cluster.register_with(|job| job.kind = kind);
-        cluster.evaluate(EvaluationStatus::Complete, 0);
+        cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
         let key = JobKey { namespace: "default".into(), id: "j".into() };
         if stopped {
             let (namespace, id) = (key.namespace.clone(), key.id.clone());
@@ -158,30 +161,32 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
 }
 
 #[test]
-fn summaries_count_as_allocations_change() {
-    let mut cluster = Cluster::new();
+fn summary_counts_follow_allocation_changes() {
+    let mut cluster = TestCluster::new();
     cluster.register(2);
-    cluster.evaluate(EvaluationStatus::Pending, 2);
-    let counts = |cluster: &Cluster| cluster.state.job_summary("default", "j").unwrap().summary["web"].clone();
+    cluster.upsert_evaluation(EvaluationStatus::Pending, 2);
+    let counts = |cluster: &TestCluster| cluster.state.job_summary("default", "j").unwrap().summary["web"].clone();
     assert_eq!(counts(&cluster).queued, 2);
     cluster.place(&[(1, 10), (2, 10)]);
     assert_eq!((counts(&cluster).queued, counts(&cluster).starting), (0, 2));
     cluster.set_client_status(1, ClientStatus::Running);
     cluster.set_client_status(2, ClientStatus::Failed);
-    let now = counts(&cluster);
-    assert_eq!((now.starting, now.running, now.failed), (0, 1, 1));
+    let current = counts(&cluster);
+    assert_eq!((current.starting, current.running, current.failed), (0, 1, 1));
     cluster.set_client_status(1, ClientStatus::Complete);
-    cluster
-        .apply(Command::EvaluationDelete(EvaluationDelete { evaluations: vec![], allocations: vec![allocation(2)] }));
-    let now = counts(&cluster);
-    assert_eq!((now.running, now.complete, now.failed), (0, 1, 1), "terminal allocations stay counted");
+    cluster.apply(Command::EvaluationDelete(EvaluationDelete {
+        evaluations: vec![],
+        allocations: vec![allocation_id(2)],
+    }));
+    let current = counts(&cluster);
+    assert_eq!((current.running, current.complete, current.failed), (0, 1, 1), "terminal allocations stay counted");
 }
 
 #[test]
-fn nothing_is_queued_of_a_group_that_the_job_no_longer_has() {
-    let mut cluster = Cluster::new();
+fn a_removed_group_has_no_queued_allocations() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
-    cluster.evaluate(EvaluationStatus::Complete, 2);
+    cluster.upsert_evaluation(EvaluationStatus::Complete, 2);
     cluster.register_with(|job| job.task_groups[0].name = "site".into());
     let mut next = evaluation(8, EvaluationStatus::Complete, 0);
     next.queued_allocations = [("site".into(), 1)].into();
@@ -192,19 +197,19 @@ fn nothing_is_queued_of_a_group_that_the_job_no_longer_has() {
 
 #[test]
 fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     cluster.place(&[(1, 10)]);
     cluster.set_client_status(1, ClientStatus::Running);
     purge(&mut cluster);
     cluster.register(1);
-    let counts = |cluster: &Cluster| {
+    let counts = |cluster: &TestCluster| {
         let counts = &cluster.state.job_summary("default", "j").unwrap().summary["web"];
         (counts.running, counts.complete)
     };
     assert_eq!(counts(&cluster), (0, 0), "the allocation still belongs to the purged job");
     let mut plan = cluster.plan(&[]);
-    plan.in_place = vec![InPlaceUpdate { id: allocation(1), ..InPlaceUpdate::default() }];
+    plan.in_place = vec![InPlaceUpdate { id: allocation_id(1), ..InPlaceUpdate::default() }];
     cluster.commit(plan);
     assert_eq!(counts(&cluster), (1, 0));
     cluster.set_client_status(1, ClientStatus::Complete);
@@ -212,8 +217,8 @@ fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
 }
 
 #[test]
-fn the_latest_deployment_of_a_job_is_not_that_of_a_purged_one() {
-    let mut cluster = Cluster::new();
+fn latest_deployment_ignores_those_of_a_purged_predecessor() {
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     let mut plan = cluster.plan(&[]);
     plan.deployment = Some(Deployment {
@@ -232,7 +237,7 @@ fn the_latest_deployment_of_a_job_is_not_that_of_a_purged_one() {
 
 #[test]
 fn a_deployment_counts_health_and_success_makes_the_version_stable() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     let id = DeploymentId([5; 16]);
     let group = DeploymentState { desired_total: 2, progress_deadline: Duration(500), ..DeploymentState::default() };
@@ -251,7 +256,7 @@ fn a_deployment_counts_health_and_success_makes_the_version_stable() {
     }
     cluster.commit(plan);
     let placed_at = cluster.index as i64 * 1_000;
-    let state = |cluster: &Cluster| cluster.state.deployment(id).unwrap().task_groups["web"].clone();
+    let state = |cluster: &TestCluster| cluster.state.deployment(id).unwrap().task_groups["web"].clone();
     assert_eq!((state(&cluster).placed_allocs, state(&cluster).require_progress_by), (2, Time(placed_at + 500)));
     cluster.set_client_status_and_health(1, ClientStatus::Running, Some(true));
     let healthy_at = cluster.index as i64 * 1_000;
@@ -259,28 +264,31 @@ fn a_deployment_counts_health_and_success_makes_the_version_stable() {
     cluster.set_client_status_and_health(2, ClientStatus::Running, Some(false));
     cluster.set_client_status_and_health(2, ClientStatus::Running, Some(true));
     assert_eq!((state(&cluster).healthy_allocs, state(&cluster).unhealthy_allocs), (2, 0));
-    let end = |status| {
+    let set_status = |status| {
         let update = DeploymentStatusUpdate { deployment_id: id, status, description: "done".into() };
         Command::DeploymentStatus(DeploymentStatusSet { update, ..DeploymentStatusSet::default() })
     };
-    cluster.apply(end(DeploymentStatus::Paused));
-    cluster.apply(end(DeploymentStatus::Running));
+    cluster.apply(set_status(DeploymentStatus::Paused));
+    cluster.apply(set_status(DeploymentStatus::Running));
     let resumed_at = cluster.index as i64 * 1_000;
     assert_eq!(state(&cluster).require_progress_by, Time(resumed_at + 500), "time spent paused does not count");
     assert!(!cluster.job().stable);
-    cluster.apply(end(DeploymentStatus::Successful));
+    cluster.apply(set_status(DeploymentStatus::Successful));
     assert!(cluster.job().stable);
-    assert!(cluster.apply(end(DeploymentStatus::Failed)).response.refused().is_some(), "a terminal status is final");
+    assert!(
+        cluster.apply(set_status(DeploymentStatus::Failed)).response.refused().is_some(),
+        "a terminal status is final"
+    );
     assert_eq!(cluster.state.latest_deployment("default", "j").unwrap().status, DeploymentStatus::Successful);
 }
 
 #[test]
 fn a_successful_evaluation_cancels_the_blocked_ones_of_its_job() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.register(1);
     let blocked = evaluation(8, EvaluationStatus::Blocked, 1);
     cluster.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![blocked] }));
-    let applied = cluster.evaluate(EvaluationStatus::Complete, 0);
+    let applied = cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
     let canceled = cluster.state.evaluation(EvaluationId([8; 16])).unwrap();
     assert_eq!(canceled.status, EvaluationStatus::Canceled);
     assert!(applied.changes.contains(&WatchKey::Evaluation(EvaluationId([8; 16]))));
@@ -290,8 +298,8 @@ fn a_successful_evaluation_cancels_the_blocked_ones_of_its_job() {
 }
 
 #[test]
-fn scaling_makes_a_version_only_when_the_count_differs() {
-    let mut cluster = Cluster::new();
+fn scaling_creates_a_version_only_when_the_count_differs() {
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     let scale = |count| {
         Command::JobScale(JobScale {
@@ -312,8 +320,8 @@ fn scaling_makes_a_version_only_when_the_count_differs() {
 }
 
 #[test]
-fn a_namespace_goes_when_its_jobs_are_dead_and_not_before() {
-    let mut cluster = Cluster::new();
+fn a_namespace_can_be_deleted_only_once_its_jobs_are_dead() {
+    let mut cluster = TestCluster::new();
     let team = Namespace { name: "team".into(), ..Namespace::default() };
     cluster.apply(Command::NamespaceUpsert(NamespaceUpsert { namespaces: vec![team] }));
     cluster.register_with(|job| job.namespace = "team".into());
@@ -326,8 +334,8 @@ fn a_namespace_goes_when_its_jobs_are_dead_and_not_before() {
 }
 
 #[test]
-fn versions_made_by_scale_and_stop_keep_the_source() {
-    let mut cluster = Cluster::new();
+fn scale_and_stop_versions_inherit_the_submission() {
+    let mut cluster = TestCluster::new();
     cluster.expect_accepted(Command::CommandSetRaise(CommandSetRaise { set: 2 }));
     cluster.register(1);
     let job = Arc::new(Job { priority: 70, ..(*cluster.job()).clone() });

@@ -6,8 +6,8 @@ fn sealed(key: u8) -> Sealed {
     Sealed { key_id: KeyId([key; 16]), data: Bytes(vec![key]) }
 }
 
-fn with_root_keys() -> Cluster {
-    let mut cluster = Cluster::new();
+fn cluster_with_root_keys() -> TestCluster {
+    let mut cluster = TestCluster::new();
     for number in [1, 2] {
         let mut key = RootKey::default();
         key.meta.key_id = KeyId([number; 16]);
@@ -26,7 +26,7 @@ fn delete(key: &str, recurse: bool, check_index: Option<u64>) -> Command {
 
 #[test]
 fn check_and_set_guards_writes_and_deletes() {
-    let mut cluster = with_root_keys();
+    let mut cluster = cluster_with_root_keys();
     cluster.expect_accepted(set("a", Some(0)));
     let index = cluster.index;
     for stale in [set("a", Some(0)), set("b", Some(index)), delete("a", false, Some(1))] {
@@ -39,28 +39,28 @@ fn check_and_set_guards_writes_and_deletes() {
 }
 
 #[test]
-fn a_tree_delete_wakes_the_watchers_of_each_key_with_a_higher_index() {
-    let mut cluster = with_root_keys();
+fn recursive_delete_notifies_watchers_and_raises_their_index() {
+    let mut cluster = cluster_with_root_keys();
     for key in ["app", "app/a", "app/b/c", "apple"] {
         cluster.expect_accepted(set(key, None));
     }
     let applied = cluster.expect_accepted(delete("app/", true, None));
     assert_eq!(cluster.state.kv_by_prefix("").map(|entry| entry.key.as_str()).collect::<Vec<_>>(), ["app", "apple"]);
     for watched in [DataKey::Kv { key: "app/b/c".into() }, DataKey::KvTree { prefix: "app/".into() }] {
-        assert!(WatchKey::of_data(&watched).iter().any(|key| applied.changes.contains(key)));
+        assert!(WatchKey::for_data_key(&watched).iter().any(|key| applied.changes.contains(key)));
         assert_eq!(cluster.state.data_index(&watched), cluster.index);
     }
     assert!(cluster.state.data_index(&DataKey::Kv { key: "apple".into() }) < cluster.index);
 }
 
 #[test]
-fn a_root_key_stays_until_its_values_are_resealed() {
-    let mut cluster = with_root_keys();
+fn a_root_key_cannot_be_deleted_until_its_values_are_resealed() {
+    let mut cluster = cluster_with_root_keys();
     cluster.expect_accepted(set("a", None));
     let modify_index = cluster.index;
     let remove = Command::RootKeyDelete(RootKeyDelete { id: KeyId([1; 16]) });
     cluster.expect_refused(remove.clone());
-    let kv = vec![Resealed { id: "a".into(), modify_index, sealed: sealed(2), ..Resealed::default() }];
+    let kv = vec![ResealEntry { id: "a".into(), modify_index, sealed: sealed(2), ..ResealEntry::default() }];
     cluster.expect_accepted(Command::Reseal(Reseal { kv, ..Reseal::default() }));
     assert_eq!(cluster.state.kv("a").unwrap().modify_index, modify_index);
     cluster.expect_accepted(remove);

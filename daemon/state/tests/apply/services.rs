@@ -7,17 +7,17 @@ fn instance(id: &str, name: &str, provider: Provider) -> ServiceInstance {
 }
 
 fn update(id: u8, services: Vec<ServiceInstance>) -> AllocationClientUpdate {
-    let (id, client_status) = (allocation(id), ClientStatus::Running);
+    let (id, client_status) = (allocation_id(id), ClientStatus::Running);
     AllocationClientUpdate { id, client_status, services: Some(services), ..Default::default() }
 }
 
-fn report(cluster: &mut Cluster, id: u8, services: Vec<ServiceInstance>) -> Applied {
+fn report_services(cluster: &mut TestCluster, id: u8, services: Vec<ServiceInstance>) -> Applied {
     let updates = vec![update(id, services)];
     cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations: vec![] }))
 }
 
-fn two_allocations() -> Cluster {
-    let mut cluster = Cluster::new();
+fn cluster_with_two_allocations() -> TestCluster {
+    let mut cluster = TestCluster::new();
     cluster.register(2);
     cluster.place(&[(1, 10), (2, 10)]);
     cluster
@@ -30,19 +30,19 @@ fn service_events(applied: &Applied) -> Vec<(EventKind, String)> {
 
 #[test]
 fn an_update_replaces_the_instances_of_its_allocation_and_touches_only_what_changed() {
-    let mut cluster = two_allocations();
+    let mut cluster = cluster_with_two_allocations();
     let (web, db) = (instance("w", "web", Provider::Nomad), instance("d", "db", Provider::Nomad));
-    report(&mut cluster, 1, vec![web.clone(), db]);
+    report_services(&mut cluster, 1, vec![web.clone(), db]);
     let key = ServiceKey::nomad("default", "web");
     let registered = cluster.state.service_index(&key);
 
-    let applied = report(&mut cluster, 1, vec![web.clone()]);
+    let applied = report_services(&mut cluster, 1, vec![web.clone()]);
     assert_eq!(service_events(&applied), [(EventKind::ServiceDeregistration, "d".to_owned())]);
     assert!(!applied.changes.contains(&WatchKey::Service(key.clone())));
     assert_eq!(cluster.state.service_index(&key), registered);
     assert_eq!(cluster.state.service_index(&ServiceKey::nomad("default", "db")), cluster.index);
 
-    report(&mut cluster, 1, vec![ServiceInstance { port: 81, ..web }]);
+    report_services(&mut cluster, 1, vec![ServiceInstance { port: 81, ..web }]);
     let found: Vec<_> = cluster.state.service_instances(&key).collect();
     assert_eq!((found.len(), found[0].port), (1, 81));
     assert_eq!((found[0].create_index, found[0].modify_index), (registered, cluster.index));
@@ -51,21 +51,24 @@ fn an_update_replaces_the_instances_of_its_allocation_and_touches_only_what_chan
 
 #[test]
 fn a_client_cannot_register_for_another_allocation_or_namespace() {
-    let mut cluster = two_allocations();
-    report(&mut cluster, 1, vec![instance("w", "web", Provider::Nomad)]);
-    let foreign =
-        ServiceInstance { alloc_id: allocation(1), namespace: "other".into(), ..instance("w", "web", Provider::Nomad) };
-    report(&mut cluster, 2, vec![foreign]);
-    let owners: Vec<_> = cluster.state.services_in("default").map(|found| found.alloc_id).collect();
-    assert_eq!(owners, [allocation(1), allocation(2)]);
+    let mut cluster = cluster_with_two_allocations();
+    report_services(&mut cluster, 1, vec![instance("w", "web", Provider::Nomad)]);
+    let foreign = ServiceInstance {
+        alloc_id: allocation_id(1),
+        namespace: "other".into(),
+        ..instance("w", "web", Provider::Nomad)
+    };
+    report_services(&mut cluster, 2, vec![foreign]);
+    let owners: Vec<_> = cluster.state.services_in_namespace("default").map(|found| found.alloc_id).collect();
+    assert_eq!(owners, [allocation_id(1), allocation_id(2)]);
 }
 
 #[test]
-fn instances_stay_while_their_allocation_is_unknown_and_go_when_it_ends_or_is_lost() {
-    let mut cluster = two_allocations();
-    (1..=2).for_each(|id| drop(report(&mut cluster, id, vec![instance("w", "web", Provider::Consul)])));
+fn instances_survive_unknown_status_and_are_removed_when_terminal() {
+    let mut cluster = cluster_with_two_allocations();
+    (1..=2).for_each(|id| drop(report_services(&mut cluster, id, vec![instance("w", "web", Provider::Consul)])));
     cluster.set_client_status(1, ClientStatus::Unknown);
-    assert_eq!(cluster.state.services_of_node(NODE).count(), 2);
+    assert_eq!(cluster.state.services_by_node(NODE).count(), 2);
     cluster.set_client_status(1, ClientStatus::Failed);
     assert_eq!(cluster.state.service_count(), 1);
     let lost = AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(2) };
@@ -76,8 +79,12 @@ fn instances_stay_while_their_allocation_is_unknown_and_go_when_it_ends_or_is_lo
 
 #[test]
 fn one_instance_is_deleted_by_its_id() {
-    let mut cluster = two_allocations();
-    report(&mut cluster, 1, vec![instance("a", "Web", Provider::Consul), instance("b", "web", Provider::Consul)]);
+    let mut cluster = cluster_with_two_allocations();
+    report_services(
+        &mut cluster,
+        1,
+        vec![instance("a", "Web", Provider::Consul), instance("b", "web", Provider::Consul)],
+    );
     let delete = |namespace: &str| {
         Command::ServiceDelete(ServiceDelete { namespace: namespace.into(), name: "web".into(), id: "a".into() })
     };
@@ -88,45 +95,45 @@ fn one_instance_is_deleted_by_its_id() {
 
 #[test]
 fn a_subscription_sees_the_node_of_its_instances_go_down() {
-    let mut cluster = two_allocations();
+    let mut cluster = cluster_with_two_allocations();
     let tagged = |tag: &str| ServiceInstance { tags: vec![tag.into()], ..instance(tag, "web", Provider::Consul) };
-    report(&mut cluster, 1, vec![tagged("b"), tagged("a"), instance("n", "native", Provider::Nomad)]);
-    let stubs = cluster.state.data(&DataKey::ConsulServices).unwrap().services;
+    report_services(&mut cluster, 1, vec![tagged("b"), tagged("a"), instance("n", "native", Provider::Nomad)]);
+    let stubs = cluster.state.data_value(&DataKey::ConsulServices).unwrap().services;
     assert_eq!(stubs, [ServiceRegistrationStub { service_name: "web".into(), tags: vec!["a".into(), "b".into()] }]);
-    assert_eq!(cluster.state.data(&DataKey::ConsulCatalog).unwrap().instances.len(), 2);
-    assert_eq!(cluster.state.data(&DataKey::Node { name: "n1".into() }).unwrap().instances.len(), 2);
+    assert_eq!(cluster.state.data_value(&DataKey::ConsulCatalog).unwrap().instances.len(), 2);
+    assert_eq!(cluster.state.data_value(&DataKey::Node { name: "n1".into() }).unwrap().instances.len(), 2);
 
     let key = DataKey::ConsulService { name: "web".into() };
-    let before = cluster.state.data(&key).unwrap();
-    let applied = cluster.node_status(NODE, NodeStatus::Down);
-    let after = cluster.state.data(&key).unwrap();
-    assert!(WatchKey::of_data(&key).iter().any(|key| applied.changes.contains(key)));
+    let before = cluster.state.data_value(&key).unwrap();
+    let applied = cluster.set_node_status(NODE, NodeStatus::Down);
+    let after = cluster.state.data_value(&key).unwrap();
+    assert!(WatchKey::for_data_key(&key).iter().any(|key| applied.changes.contains(key)));
     assert!(after.index > before.index && before.nodes[0].alive && !after.nodes[0].alive);
 }
 
 #[test]
 fn services_and_template_events_need_the_second_command_set() {
-    let since = |update: &AllocationClientUpdate| {
+    let required_set = |update: &AllocationClientUpdate| {
         Command::AllocationClientUpdate(AllocationClientUpdates { updates: vec![update.clone()], evaluations: vec![] })
-            .since()
+            .required_set()
     };
     let mut with_services = update(1, Vec::new());
     let task = TaskState { events: vec![TaskEvent::new(TaskEventKind::Template, Time(1))], ..TaskState::default() };
     let mut with_event =
         AllocationClientUpdate { task_states: [("server".into(), task)].into_iter().collect(), ..Default::default() };
-    assert_eq!((since(&with_services), since(&with_event)), (CommandSet::SECOND, CommandSet::SECOND));
+    assert_eq!((required_set(&with_services), required_set(&with_event)), (CommandSet::SECOND, CommandSet::SECOND));
     assert_eq!((with_services.downgrade(), with_event.downgrade()), (true, false));
-    assert_eq!((since(&with_services), since(&with_event)), (CommandSet::FIRST, CommandSet::FIRST));
+    assert_eq!((required_set(&with_services), required_set(&with_event)), (CommandSet::FIRST, CommandSet::FIRST));
 }
 
 #[test]
-fn a_template_engine_needs_the_second_command_set_also_in_a_revert() {
-    let mut cluster = two_allocations();
+fn a_template_engine_needs_the_second_command_set_even_in_a_revert() {
+    let mut cluster = cluster_with_two_allocations();
     let register = |job| JobRegister { job, ..JobRegister::default() };
-    assert_eq!(Command::JobRegister(register(cluster.job())).since(), CommandSet::FIRST);
+    assert_eq!(Command::JobRegister(register(cluster.job())).required_set(), CommandSet::FIRST);
     let template = Template { engine: "tera".into(), ..Template::default() };
     cluster.register_with(|job| job.task_groups[0].tasks[0].templates.push(template));
-    assert_eq!(Command::JobRegister(register(cluster.job())).since(), CommandSet::SECOND);
+    assert_eq!(Command::JobRegister(register(cluster.job())).required_set(), CommandSet::SECOND);
     let revert = DeploymentStatusSet { revert: Some(register(cluster.job())), ..Default::default() };
-    assert_eq!(Command::DeploymentStatus(revert).since(), CommandSet::SECOND);
+    assert_eq!(Command::DeploymentStatus(revert).required_set(), CommandSet::SECOND);
 }

@@ -6,13 +6,13 @@ fn sealed(key: u8, byte: u8) -> Sealed {
     Sealed { key_id: KeyId([key; 16]), data: Bytes(vec![byte]) }
 }
 
-fn add_key(cluster: &mut Cluster, key: u8) {
+fn add_key(cluster: &mut TestCluster, key: u8) {
     let meta = RootKeyMeta { key_id: KeyId([key; 16]), state: "active".into(), ..RootKeyMeta::default() };
     cluster.apply(Command::RootKeyUpsert(RootKeyUpsert { key: RootKey { meta, ..RootKey::default() } }));
 }
 
-fn with_key() -> Cluster {
-    let mut cluster = Cluster::new();
+fn cluster_with_root_key() -> TestCluster {
+    let mut cluster = TestCluster::new();
     add_key(&mut cluster, 1);
     cluster
 }
@@ -49,13 +49,13 @@ fn release(id: &str) -> Command {
     })
 }
 
-fn items(cluster: &Cluster) -> Option<Sealed> {
+fn items(cluster: &TestCluster) -> Option<Sealed> {
     cluster.state.variable("default", "a/b")?.items.clone()
 }
 
 #[test]
-fn check_and_set_admits_only_the_writer_that_knows_the_index() {
-    let mut cluster = with_key();
+fn check_and_set_rejects_a_stale_index() {
+    let mut cluster = cluster_with_root_key();
     cluster.expect_accepted(set(sealed(1, 1), Some(0), ""));
     let index = cluster.index;
     for stale in [set(sealed(1, 2), Some(0), ""), set(sealed(1, 2), Some(index - 1), ""), delete(Some(index - 1))] {
@@ -64,14 +64,14 @@ fn check_and_set_admits_only_the_writer_that_knows_the_index() {
     assert_eq!(items(&cluster), Some(sealed(1, 1)));
     let key = DataKey::Variable { namespace: "default".into(), path: "a/b".into() };
     let applied = cluster.expect_accepted(delete(Some(index)));
-    assert!(applied.changes.contains(&WatchKey::of_data(&key)[0]));
+    assert!(applied.changes.contains(&WatchKey::for_data_key(&key)[0]));
     assert_eq!((items(&cluster), cluster.state.data_index(&key)), (None, cluster.index));
     cluster.expect_accepted(delete(None));
 }
 
 #[test]
-fn a_lock_has_one_holder_and_keeps_other_writers_out() {
-    let mut cluster = with_key();
+fn a_lock_has_one_holder_and_rejects_other_writers() {
+    let mut cluster = cluster_with_root_key();
     let applied = cluster.expect_accepted(acquire("first"));
     assert!(!format!("{:?}", applied.events).contains("first"), "events must not reveal the lock's ID");
     for other in [acquire("second"), release("second"), set(sealed(1, 2), None, ""), delete(None)] {
@@ -88,14 +88,14 @@ fn a_lock_has_one_holder_and_keeps_other_writers_out() {
 }
 
 #[test]
-fn a_root_key_can_be_deleted_only_after_its_data_was_encrypted_again() {
-    let mut cluster = with_key();
+fn a_root_key_cannot_be_deleted_until_its_variables_are_resealed() {
+    let mut cluster = cluster_with_root_key();
     cluster.expect_accepted(set(sealed(1, 1), None, ""));
     let meta = cluster.state.variable("default", "a/b").unwrap().meta.clone();
     add_key(&mut cluster, 2);
     let delete_key = || Command::RootKeyDelete(RootKeyDelete { id: KeyId([1; 16]) });
     let reseal = |modify_index| {
-        let entry = Resealed { namespace: "default".into(), id: "a/b".into(), modify_index, sealed: sealed(2, 1) };
+        let entry = ResealEntry { namespace: "default".into(), id: "a/b".into(), modify_index, sealed: sealed(2, 1) };
         Command::Reseal(Reseal { variables: vec![entry], ..Reseal::default() })
     };
     cluster.expect_accepted(reseal(meta.modify_index - 1));
@@ -108,7 +108,7 @@ fn a_root_key_can_be_deleted_only_after_its_data_was_encrypted_again() {
 
 #[test]
 fn a_namespace_with_variables_cannot_be_deleted() {
-    let mut cluster = with_key();
+    let mut cluster = cluster_with_root_key();
     let namespaces = vec![Namespace { name: "team".into(), ..Namespace::default() }];
     cluster.expect_accepted(Command::NamespaceUpsert(NamespaceUpsert { namespaces }));
     let set = VariableSet { namespace: "team".into(), path: "x".into(), items: sealed(1, 1), ..Default::default() };

@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::process;
-use crate::report::{Failed, Stage};
-use crate::spec::{Cgroup, Need, Owner};
+use crate::report::{Stage, StartFailure};
+use crate::spec::{Cgroup, CgroupOwner, Requirement};
 
 /// Creates the task's own cgroups and writes their settings. Cgroups of the same name from an earlier run are killed
 /// and removed first, so that their processes and memory counters do not carry over.
-pub fn create(cgroups: &[Cgroup]) -> Result<(), Failed> {
+pub fn create(cgroups: &[Cgroup]) -> Result<(), StartFailure> {
     for cgroup in cgroups {
         let directory = &cgroup.directory;
-        if cgroup.owner == Owner::Task {
+        if cgroup.owner == CgroupOwner::Task {
             match fs::create_dir(directory) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     // Killed processes may take seconds to exit, and the earlier run's executor kills everything in the
@@ -28,7 +28,7 @@ pub fn create(cgroups: &[Cgroup]) -> Result<(), Failed> {
                         remove(std::slice::from_ref(cgroup));
                         match fs::create_dir(directory) {
                             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                                return Err(Failed::path(Stage::Cgroup, &error, directory));
+                                return Err(StartFailure::from_io_at_path(Stage::Cgroup, &error, directory));
                             }
                             // The remaining processes cannot be killed.
                             Err(_) => break,
@@ -40,15 +40,15 @@ pub fn create(cgroups: &[Cgroup]) -> Result<(), Failed> {
                         }
                     }
                 }
-                Err(error) => return Err(Failed::path(Stage::Cgroup, &error, directory)),
+                Err(error) => return Err(StartFailure::from_io_at_path(Stage::Cgroup, &error, directory)),
                 Ok(()) => {}
             }
         }
         for (file, value, need) in &cgroup.settings {
             let path = directory.join(file);
             let result = write(&path, value);
-            if let (Err(error), Need::Required) = (result, need) {
-                return Err(Failed::system(Stage::Cgroup, &error, format_args!("{} = {value}", path.display())));
+            if let (Err(error), Requirement::Required) = (result, need) {
+                return Err(StartFailure::from_io(Stage::Cgroup, &error, format_args!("{} = {value}", path.display())));
             }
         }
     }
@@ -58,18 +58,18 @@ pub fn create(cgroups: &[Cgroup]) -> Result<(), Failed> {
 /// The inode numbers of a task's cgroups. A path is not enough, because a later run of the task recreates its cgroups
 /// there.
 #[derive(Debug, Default)]
-pub struct Identity(Vec<(PathBuf, u64)>);
+pub struct CgroupIdentity(Vec<(PathBuf, u64)>);
 
-impl Identity {
+impl CgroupIdentity {
     /// Records the identity of newly created cgroups.
     pub fn capture(cgroups: &[Cgroup]) -> Self {
         let inode = |cgroup: &Cgroup| Some((cgroup.directory.clone(), inode(&cgroup.directory)?));
-        Self(owned(cgroups).filter_map(inode).collect())
+        Self(task_owned(cgroups).filter_map(inode).collect())
     }
 
     /// Drops the cgroups that are gone or now belong to another run.
     pub fn retain(&self, cgroups: &mut Vec<Cgroup>) {
-        cgroups.retain(|cgroup| cgroup.owner != Owner::Task || self.is_same(&cgroup.directory));
+        cgroups.retain(|cgroup| cgroup.owner != CgroupOwner::Task || self.is_same(&cgroup.directory));
     }
 
     /// Like `remove`, but skips cgroups that another run has recreated.
@@ -78,8 +78,8 @@ impl Identity {
     }
 
     fn is_same(&self, directory: &Path) -> bool {
-        let known = self.0.iter().find(|(path, _)| path == directory);
-        known.is_some_and(|(path, known)| inode(path) == Some(*known))
+        let recorded = self.0.iter().find(|(path, _)| path == directory);
+        recorded.is_some_and(|(path, recorded)| inode(path) == Some(*recorded))
     }
 }
 
@@ -89,8 +89,8 @@ fn inode(directory: &Path) -> Option<u64> {
 
 /// Returns the path and a descriptor of the v2 cgroup to clone a child into.
 pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
-    let mut joined = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Unit);
-    let cgroup = joined.find(|cgroup| cgroup.directory.join("cgroup.events").exists())?;
+    let mut joinable = cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Unit);
+    let cgroup = joinable.find(|cgroup| cgroup.directory.join("cgroup.events").exists())?;
     let descriptor = File::open(&cgroup.directory).ok()?;
     Some((&cgroup.directory, OwnedFd::from(descriptor)))
 }
@@ -105,7 +105,7 @@ pub fn leaf_directories(cgroups: &[Cgroup]) -> Vec<PathBuf> {
 ///
 /// On cgroup v1 this writes to `tasks`. Writing to `cgroup.procs` takes a lock against all forks on the host, which
 /// costs 10 ms or more (measured on Linux 6.18 with two loaded cores).
-pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Failed> {
+pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), StartFailure> {
     for directory in directories {
         let mut path = directory.join("tasks");
         let mut result = write(&path, "0");
@@ -113,7 +113,7 @@ pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Faile
             path = directory.join("cgroup.procs");
             result = write(&path, "0");
         }
-        result.map_err(|error| Failed::path(Stage::Cgroup, &error, path))?;
+        result.map_err(|error| StartFailure::from_io_at_path(Stage::Cgroup, &error, path))?;
     }
     Ok(())
 }
@@ -122,15 +122,17 @@ pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Faile
 ///
 /// A container that runs systemd or Docker moves into a child cgroup and enables controllers. Version 2 then allows no
 /// process in the parent, so the cgroup of the main process is joined instead.
-pub fn join_task(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
+pub fn join_task(directories: &[PathBuf], pid: i32) -> Result<(), StartFailure> {
     for directory in directories {
         match join([directory.as_path()].into_iter()) {
-            Err(failed) if failed.errno == libc::EBUSY => {
-                let nested =
-                    tree(directory).into_iter().find(|children| members(children).contains(&pid)).ok_or(failed)?;
+            Err(error) if error.errno == libc::EBUSY => {
+                let nested = list_tree(directory)
+                    .into_iter()
+                    .find(|descendant| direct_pids(descendant).contains(&pid))
+                    .ok_or(error)?;
                 join([nested.as_path()].into_iter())?;
             }
-            joined => joined?,
+            result => result?,
         }
     }
     Ok(())
@@ -138,7 +140,7 @@ pub fn join_task(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
 
 /// Lists the processes in a cgroup and its descendants.
 pub fn processes(directory: &Path) -> Vec<i32> {
-    tree(directory).iter().flat_map(|directory| members(directory)).collect()
+    list_tree(directory).iter().flat_map(|directory| direct_pids(directory)).collect()
 }
 
 /// Process limits that are raised during container creation, which can need more processes than the task is allowed.
@@ -146,8 +148,11 @@ pub struct RaisedLimits(Vec<(PathBuf, u64)>);
 
 impl RaisedLimits {
     /// Raises the limits of the task and of its unit that are below `needed`.
-    pub fn to(needed: u64, cgroups: &[Cgroup]) -> Self {
-        let files = cgroups.iter().filter(|it| it.owner != Owner::Others).map(|it| it.directory.join("pids.max"));
+    pub fn raise_to(needed: u64, cgroups: &[Cgroup]) -> Self {
+        let files = cgroups
+            .iter()
+            .filter(|cgroup| cgroup.owner != CgroupOwner::Shared)
+            .map(|cgroup| cgroup.directory.join("pids.max"));
         let raise = |file: PathBuf| {
             let limit = fs::read_to_string(&file).ok()?.trim().parse().ok().filter(|limit| *limit < needed)?;
             write(&file, &needed.to_string()).ok().map(|()| (file, limit))
@@ -156,43 +161,44 @@ impl RaisedLimits {
     }
 
     /// Restores the original limits.
-    pub fn restore(self) -> Result<(), Failed> {
+    pub fn restore(self) -> Result<(), StartFailure> {
         for (file, limit) in self.0 {
-            write(&file, &limit.to_string()).map_err(|error| Failed::path(Stage::Cgroup, &error, file))?;
+            write(&file, &limit.to_string())
+                .map_err(|error| StartFailure::from_io_at_path(Stage::Cgroup, &error, file))?;
         }
         Ok(())
     }
 }
 
 /// Kills every process in the task's own cgroups and reports whether there were any.
-pub fn kill(cgroups: &[Cgroup]) -> Found {
-    let mut found = Found::None;
-    for cgroup in owned(cgroups) {
+pub fn kill(cgroups: &[Cgroup]) -> KillOutcome {
+    let mut outcome = KillOutcome::NoProcesses;
+    for cgroup in task_owned(cgroups) {
         let pids = processes(&cgroup.directory);
         if pids.is_empty() {
             continue;
         }
         let killed = match write(&cgroup.directory.join("cgroup.kill"), "1") {
-            Ok(()) => Found::Some,
+            Ok(()) => KillOutcome::Signalled,
             Err(_) => kill_all(pids),
         };
-        found = found.max(killed);
+        outcome = outcome.max(killed);
     }
-    found
+    outcome
 }
 
 /// Kills the given processes and reports whether there were any.
-pub fn kill_all(pids: Vec<i32>) -> Found {
+pub fn kill_all(pids: Vec<i32>) -> KillOutcome {
     let kill = |pid| match process::kill(pid, libc::SIGKILL) {
-        Err(error) if error.raw_os_error() == Some(libc::EPERM) => Found::Others,
-        _ => Found::Some,
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => KillOutcome::PermissionDenied,
+        _ => KillOutcome::Signalled,
     };
-    pids.into_iter().map(kill).max().unwrap_or(Found::None)
+    pids.into_iter().map(kill).max().unwrap_or(KillOutcome::NoProcesses)
 }
 
-/// Opens `pids.events`, which counts forks denied by the task's process limit. Returns `None` without such a limit.
+/// Opens `pids.events`, which counts forks denied by the task's process limit. Returns `NoProcesses` without such a limit.
 pub fn pids_events(cgroups: &[Cgroup]) -> Option<File> {
-    let mut task_cgroups = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others);
+    let mut task_cgroups = cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Shared);
     task_cgroups.find_map(|cgroup| File::open(cgroup.directory.join("pids.events")).ok())
 }
 
@@ -206,18 +212,18 @@ pub fn has_hit_limit(mut pids_events: &File) -> io::Result<bool> {
 
 /// The result of trying to kill a set of processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Found {
+pub enum KillOutcome {
     /// No processes.
-    None,
+    NoProcesses,
     /// Only processes that the executor may not kill because they changed user, for example through sudo.
-    Others,
+    PermissionDenied,
     /// Processes that are being killed.
-    Some,
+    Signalled,
 }
 
 /// The final values of the cgroups' counters.
 #[derive(Debug, Default)]
-pub struct Totals {
+pub struct UsageTotals {
     /// The number of processes killed by the OOM killer.
     pub oom_kills: u64,
     /// The peak memory use in bytes, or 0 if it is not measured.
@@ -228,9 +234,9 @@ pub struct Totals {
 
 /// Reads the counters of the task's own cgroups and its unit's. Shared cgroups are skipped, because they include other
 /// processes.
-pub fn totals(cgroups: &[Cgroup]) -> Totals {
-    let mut totals = Totals::default();
-    for cgroup in cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others) {
+pub fn read_totals(cgroups: &[Cgroup]) -> UsageTotals {
+    let mut totals = UsageTotals::default();
+    for cgroup in cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Shared) {
         let read = |file: &str| fs::read_to_string(cgroup.directory.join(file)).ok();
         let number = |file: &str| read(file).and_then(|text| text.trim().parse::<u64>().ok());
         let field = |file: &str, key: &str| {
@@ -262,7 +268,7 @@ fn remove_while(cgroups: &[Cgroup], is_current_run: impl Fn(&Path) -> bool) {
     // A cgroup stays busy while a killed process frees gigabytes of memory.
     for attempt in 0..200 {
         let mut remaining: Vec<Cgroup> =
-            owned(cgroups).filter(|cgroup| is_current_run(&cgroup.directory)).cloned().collect();
+            task_owned(cgroups).filter(|cgroup| is_current_run(&cgroup.directory)).cloned().collect();
         remaining.retain(|cgroup| {
             remove_tree(&cgroup.directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
         });
@@ -274,12 +280,12 @@ fn remove_while(cgroups: &[Cgroup], is_current_run: impl Fn(&Path) -> bool) {
     }
 }
 
-fn owned(cgroups: &[Cgroup]) -> impl Iterator<Item = &Cgroup> {
-    cgroups.iter().filter(|cgroup| cgroup.owner == Owner::Task)
+fn task_owned(cgroups: &[Cgroup]) -> impl Iterator<Item = &Cgroup> {
+    cgroups.iter().filter(|cgroup| cgroup.owner == CgroupOwner::Task)
 }
 
 /// Lists a cgroup and its descendants, parents first.
-fn tree(directory: &Path) -> Vec<PathBuf> {
+fn list_tree(directory: &Path) -> Vec<PathBuf> {
     let mut found = vec![directory.to_owned()];
     let mut next = 0;
     while let Some(parent) = found.get(next) {
@@ -294,15 +300,15 @@ fn tree(directory: &Path) -> Vec<PathBuf> {
 
 /// Removes a cgroup and its descendants, children first.
 fn remove_tree(directory: &Path) -> io::Result<()> {
-    let mut removed = Ok(());
-    for next in tree(directory).iter().rev() {
+    let mut result = Ok(());
+    for next in list_tree(directory).iter().rev() {
         // If a descendant remains, removing the top cgroup fails and reports it.
-        removed = fs::remove_dir(next);
+        result = fs::remove_dir(next);
     }
-    removed
+    result
 }
 
-fn members(directory: &Path) -> Vec<i32> {
+fn direct_pids(directory: &Path) -> Vec<i32> {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
 }

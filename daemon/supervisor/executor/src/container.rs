@@ -27,7 +27,7 @@ pub struct ContainerSpec {
     /// The capability bounding set, by names such as `CAP_CHOWN`. Root starts with all of them.
     pub capabilities: BTreeSet<String>,
     /// The capabilities that a non-root user starts with.
-    pub ambient: BTreeSet<String>,
+    pub ambient_capabilities: BTreeSet<String>,
     /// Whether set-user-ID programs can gain privileges.
     pub new_privileges: NewPrivileges,
     /// The seccomp filter.
@@ -39,21 +39,21 @@ pub struct ContainerSpec {
     /// Namespaced sysctls such as `net.core.somaxconn`, with their values.
     pub sysctl: BTreeMap<String, String>,
     /// How `/dev` is populated.
-    pub dev: Dev,
+    pub dev: DevSetup,
     /// Host devices to add to the standard ones.
     pub devices: Vec<Device>,
     /// The size of `/dev/shm` in bytes, unless the IPC namespace is the host's.
     pub shm_size: u64,
     /// Whether access to the host's devices is unrestricted.
-    pub privileged: Privileged,
+    pub privileged: PrivilegeMode,
     /// Which process is PID 1.
     pub init: Init,
     /// The setup of the standard streams.
     pub streams: Streams,
     /// Directories searched for the program before `PATH`, even if its name contains slashes.
-    pub search: Vec<PathBuf>,
+    pub search_dirs: Vec<PathBuf>,
     /// How the container switches to its root.
-    pub pivot: Pivot,
+    pub pivot: RootSwitch,
     /// The AppArmor profile of its processes, which must be loaded; `None` leaves them unconfined.
     pub apparmor: Option<String>,
 }
@@ -123,9 +123,9 @@ pub enum Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recursion {
     /// Without submounts.
-    Only,
+    NonRecursive,
     /// With submounts.
-    Below,
+    Recursive,
 }
 
 /// The propagation of later mounts between a mount and its source.
@@ -142,8 +142,8 @@ pub enum Propagation {
 
 impl Propagation {
     /// Parses Nomad's `propagation_mode`. An empty string selects the default.
-    pub fn from_word(word: &str) -> Option<Self> {
-        match word {
+    pub fn from_mode(mode: &str) -> Option<Self> {
+        match mode {
             "" | "private" => Some(Self::Private),
             "host-to-task" => Some(Self::HostToTask),
             "bidirectional" => Some(Self::Bidirectional),
@@ -165,22 +165,22 @@ pub struct MountFlags {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Namespaces {
     /// The PID namespace.
-    pub pid: Share,
+    pub pid: NamespaceMode,
     /// The IPC namespace.
-    pub ipc: Share,
+    pub ipc: NamespaceMode,
     /// The UTS namespace.
-    pub uts: Share,
+    pub uts: NamespaceMode,
     /// The cgroup namespace.
-    pub cgroup: Share,
+    pub cgroup: NamespaceMode,
     /// The network namespace.
     pub network: Network,
 }
 
 /// The source of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Share {
+pub enum NamespaceMode {
     /// A new namespace.
-    Own,
+    Private,
     /// The host's namespace.
     Host,
     /// An existing namespace, given by a path such as `/proc/12/ns/ipc`.
@@ -228,18 +228,18 @@ pub enum Seccomp {
     /// Allows the system calls of ordinary programs and those that the container's capabilities are for.
     Default,
     /// A custom BPF program.
-    Program(Vec<Instruction>),
+    Program(Vec<BpfInstruction>),
 }
 
 /// One BPF instruction, laid out like the kernel's `struct sock_filter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Instruction {
+pub struct BpfInstruction {
     /// The opcode.
     pub code: u16,
     /// The jump offset if the condition is true.
-    pub yes: u8,
+    pub jump_true: u8,
     /// The jump offset if the condition is false.
-    pub no: u8,
+    pub jump_false: u8,
     /// The operand.
     pub value: u32,
 }
@@ -251,18 +251,18 @@ pub enum Streams {
     #[default]
     Logged,
     /// Like `Logged`, but standard input stays open, so reads block.
-    Open,
+    StdinOpen,
     /// A terminal, which is also `/dev/console`. Its output goes to the stdout log.
     Terminal,
 }
 
 /// How `/dev` is populated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dev {
+pub enum DevSetup {
     /// `null`, `zero`, `full`, `random`, `urandom`, `tty`, terminals, `shm`, `mqueue` and the configured devices.
-    Own,
+    Standard,
     /// `/dev` is left as the root and the mounts provide it.
-    Mounted,
+    Unmanaged,
 }
 
 /// A host device. Access to it includes reading, writing and `mknod`.
@@ -276,11 +276,11 @@ pub struct Device {
 
 /// Whether a container is privileged, which lets device nodes work on its mounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Privileged {
+pub enum PrivilegeMode {
     /// Only the configured devices work.
-    No,
+    Unprivileged,
     /// All devices work. Capabilities, masked paths and seccomp are set by their own fields.
-    Yes,
+    Privileged,
 }
 
 /// Which process is PID 1 of the container.
@@ -289,14 +289,14 @@ pub enum Init {
     /// The task.
     Task,
     /// A minimal init that reaps children and forwards signals.
-    Small,
+    Minimal,
 }
 
 /// How a container switches to its root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pivot {
+pub enum RootSwitch {
     /// `pivot_root`, which detaches the host's root.
-    Root,
+    PivotRoot,
     /// `chroot`, which only hides the host's root. For hosts that run from an initial ramdisk.
     Chroot,
 }
@@ -393,14 +393,20 @@ pub const DEFAULT_SHM_SIZE: u64 = 64 << 20;
 impl Namespaces {
     /// Private namespaces, except for the host's network.
     pub fn private() -> Self {
-        Self { pid: Share::Own, ipc: Share::Own, uts: Share::Own, cgroup: Share::Own, network: Network::Host }
+        Self {
+            pid: NamespaceMode::Private,
+            ipc: NamespaceMode::Private,
+            uts: NamespaceMode::Private,
+            cgroup: NamespaceMode::Private,
+            network: Network::Host,
+        }
     }
 }
 
 impl Mount {
     /// Binds a host directory or file, including submounts.
     pub fn bind(path: impl Into<PathBuf>, target: impl Into<PathBuf>, access: Access) -> Self {
-        let source = Source::Bind { path: path.into(), recursion: Recursion::Below };
+        let source = Source::Bind { path: path.into(), recursion: Recursion::Recursive };
         Self {
             target: target.into(),
             source,
@@ -412,7 +418,7 @@ impl Mount {
 
     /// Binds a path below a host directory that a job can write to. The mount is `nosuid`, because another task that
     /// runs as root could have left set-user-ID programs there.
-    pub fn beneath(directory: &Path, path: &Path, target: impl Into<PathBuf>) -> Self {
+    pub fn bind_beneath(directory: &Path, path: &Path, target: impl Into<PathBuf>) -> Self {
         let path = path.strip_prefix(directory).unwrap_or(path).to_owned();
         let source = Source::BindBeneath { directory: directory.to_owned(), path };
         let flags = MountFlags { nosuid: true, noexec: false };
@@ -420,7 +426,7 @@ impl Mount {
     }
 
     /// Mounts a kernel file system.
-    pub fn kernel(source: Source, target: impl Into<PathBuf>, access: Access) -> Self {
+    pub fn kernel_fs(source: Source, target: impl Into<PathBuf>, access: Access) -> Self {
         let flags = MountFlags { nosuid: true, noexec: true };
         Self { target: target.into(), source, access, propagation: Propagation::default(), flags }
     }
@@ -435,39 +441,39 @@ impl ContainerSpec {
             root: root.into(),
             root_access: Access::ReadWrite,
             mounts: vec![
-                Mount::kernel(Source::Proc, "/proc", Access::ReadWrite),
-                Mount::kernel(Source::Sysfs, "/sys", Access::ReadOnly),
-                Mount::kernel(Source::Cgroup, "/sys/fs/cgroup", Access::ReadOnly),
+                Mount::kernel_fs(Source::Proc, "/proc", Access::ReadWrite),
+                Mount::kernel_fs(Source::Sysfs, "/sys", Access::ReadOnly),
+                Mount::kernel_fs(Source::Cgroup, "/sys/fs/cgroup", Access::ReadOnly),
             ],
             namespaces: Namespaces::private(),
             hostname: None,
             user: ContainerUser::default(),
             capabilities: DEFAULT_CAPABILITIES.map(str::to_owned).into(),
-            ambient: BTreeSet::new(),
+            ambient_capabilities: BTreeSet::new(),
             new_privileges: NewPrivileges::Allow,
             seccomp: Seccomp::Off,
             masked_paths: paths(&MASKED_PATHS),
             readonly_paths: paths(&READONLY_PATHS),
             sysctl: BTreeMap::new(),
-            dev: Dev::Own,
+            dev: DevSetup::Standard,
             devices: Vec::new(),
             shm_size: DEFAULT_SHM_SIZE,
-            privileged: Privileged::No,
+            privileged: PrivilegeMode::Unprivileged,
             init: Init::Task,
             streams: Streams::Logged,
-            search: Vec::new(),
-            pivot: Pivot::Root,
+            search_dirs: Vec::new(),
+            pivot: RootSwitch::PivotRoot,
             apparmor: None,
         }
     }
 }
 
 /// Returns the mounts of `/local`, `/secrets` and `/alloc`, whose sources are all below the allocation directory.
-pub fn task_mounts(allocation: &Path, task_directory: &Path, alloc_directory: &Path) -> Vec<Mount> {
+pub fn task_mounts(allocation_dir: &Path, task_dir: &Path, shared_dir: &Path) -> Vec<Mount> {
     vec![
-        Mount::beneath(allocation, alloc_directory, "/alloc"),
-        Mount::beneath(allocation, &task_directory.join("local"), "/local"),
-        Mount::beneath(allocation, &task_directory.join("secrets"), "/secrets"),
+        Mount::bind_beneath(allocation_dir, shared_dir, "/alloc"),
+        Mount::bind_beneath(allocation_dir, &task_dir.join("local"), "/local"),
+        Mount::bind_beneath(allocation_dir, &task_dir.join("secrets"), "/secrets"),
     ]
 }
 
@@ -489,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capabilities_are_known_in_any_form() {
+    fn parses_capability_names_in_any_case_with_optional_prefix() {
         for form in ["CAP_NET_ADMIN", "net_admin", "Net_Admin", "cap_net_admin"] {
             assert_eq!(capability_number(form), Some(12), "{form}");
         }

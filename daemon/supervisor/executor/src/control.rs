@@ -53,7 +53,7 @@ impl Connection {
 
     /// Sends a record. An agent that does not read is disconnected; the state files hold the same information.
     pub fn send(&mut self, record: &Record) -> io::Result<()> {
-        self.stream.write_all(&record.frame())
+        self.stream.write_all(&record.encode_frame())
     }
 
     /// Reads available data and returns the complete records. An error ends the connection.
@@ -95,15 +95,15 @@ impl StateDirectory {
     pub fn open(path: &Path) -> io::Result<Self> {
         let directory = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
         for name in [EXIT_FILE, STATE_FILE, SOCKET_FILE] {
-            match fs::remove_file(in_directory(&directory, name)) {
+            match fs::remove_file(proc_fd_path(&directory, name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
         // Allocate the exit file's blocks now, so that a full disk cannot lose the exit status.
-        let reserved = fresh_file(&directory, EXIT_FILE)?;
+        let reserved = open_temp_file(&directory, EXIT_FILE)?;
         reserved.write_all_at(&[b'\n'; 1024], 0)?;
-        let listener = UnixListener::bind(in_directory(&directory, SOCKET_FILE))?;
+        let listener = UnixListener::bind(proc_fd_path(&directory, SOCKET_FILE))?;
         listener.set_nonblocking(true)?;
         Ok(Self { directory, listener })
     }
@@ -111,16 +111,16 @@ impl StateDirectory {
     /// Writes a file atomically.
     pub fn write(&self, name: &str, record: &Record) -> io::Result<()> {
         let bytes = record.encode();
-        let file = fresh_file(&self.directory, name)?;
+        let file = open_temp_file(&self.directory, name)?;
         file.write_all_at(&bytes, 0)?;
         file.set_len(bytes.len() as u64)?;
-        fs::rename(in_directory(&self.directory, &format!("{name}.new")), in_directory(&self.directory, name))
+        fs::rename(proc_fd_path(&self.directory, &format!("{name}.new")), proc_fd_path(&self.directory, name))
     }
 
     /// Accepts pending connections from processes of the same user.
     pub fn accept(&self, connections: &mut Vec<Connection>, greeting: &Record) {
         while let Ok((stream, _)) = self.listener.accept() {
-            if sys::peer_uid(&stream).ok() != Some(sys::user_id()) {
+            if sys::peer_uid(&stream).ok() != Some(sys::effective_uid()) {
                 continue;
             }
             if let Ok(mut connection) = Connection::new(stream)
@@ -136,7 +136,7 @@ impl StateDirectory {
 
     /// Removes the socket, so that the agent reads the exit file instead.
     pub fn close(&self) {
-        drop(fs::remove_file(in_directory(&self.directory, SOCKET_FILE)));
+        drop(fs::remove_file(proc_fd_path(&self.directory, SOCKET_FILE)));
     }
 }
 
@@ -147,17 +147,17 @@ impl AsFd for StateDirectory {
 }
 
 /// Opens the temporary file for `name` without truncating it.
-fn fresh_file(directory: &File, name: &str) -> io::Result<File> {
+fn open_temp_file(directory: &File, name: &str) -> io::Result<File> {
     OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(false)
         .mode(0o600)
         .custom_flags(libc::O_NOFOLLOW)
-        .open(in_directory(directory, &format!("{name}.new")))
+        .open(proc_fd_path(directory, &format!("{name}.new")))
 }
 
 /// Returns a short /proc path to a name in an open directory, because a socket address is limited to 107 bytes.
-fn in_directory(directory: &File, name: &str) -> String {
+fn proc_fd_path(directory: &File, name: &str) -> String {
     format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())
 }

@@ -11,20 +11,20 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The range of dynamic user IDs.
-pub const IDS: RangeInclusive<u32> = 61_184..=65_519;
+pub const ID_RANGE: RangeInclusive<u32> = 61_184..=65_519;
 
 /// The directory of systemd's lock file for each ID in use.
 const LOCK_DIRECTORY: &str = "/run/systemd/dynamic-uid";
 
 /// A user ID that stays reserved until this is dropped.
 #[derive(Debug)]
-pub struct Reserved {
+pub struct Reservation {
     path: PathBuf,
     /// Closing the last descriptor releases the lock.
     _lock: File,
 }
 
-impl Drop for Reserved {
+impl Drop for Reservation {
     fn drop(&mut self) {
         // Unlink while still locked, so that a waiter on the old file sees that it is unlinked.
         drop(fs::remove_file(&self.path));
@@ -32,11 +32,11 @@ impl Drop for Reserved {
 }
 
 /// Reserves an ID. Fails with `ResourceBusy` if it is taken.
-pub fn reserve(id: u32) -> io::Result<Reserved> {
+pub fn reserve(id: u32) -> io::Result<Reservation> {
     reserve_in(Path::new(LOCK_DIRECTORY), id)
 }
 
-fn reserve_in(directory: &Path, id: u32) -> io::Result<Reserved> {
+fn reserve_in(directory: &Path, id: u32) -> io::Result<Reservation> {
     DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
     let path = directory.join(id.to_string());
     loop {
@@ -49,7 +49,7 @@ fn reserve_in(directory: &Path, id: u32) -> io::Result<Reserved> {
             Ok(()) => {}
         }
         if file.metadata()?.nlink() > 0 {
-            return Ok(Reserved { path, _lock: file });
+            return Ok(Reservation { path, _lock: file });
         }
     }
 }

@@ -11,52 +11,52 @@ use std::io;
 use std::os::unix::net::UnixStream;
 
 use crate::record::Record;
-use crate::report::{Failed, Stage};
+use crate::report::{Stage, StartFailure};
 use crate::sys;
 
 const CREATED: &str = "created";
 const START: &str = "start";
 
 /// Reports the ID of the task's process.
-pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), Failed> {
+pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), StartFailure> {
     let mut record = Record::new(CREATED);
     record.push("pid", pid);
     record.send(socket).map_err(socket_error)
 }
 
 /// Reads the launcher's response; `None` if it has sent none.
-pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, Failed> {
+pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, StartFailure> {
     match Record::receive(socket) {
         Ok(record) if record.kind() == CREATED => Ok(record.get("pid").ok().flatten()),
-        Ok(record) => Err(failure(&record)),
+        Ok(record) => Err(parse_failure(&record)),
         Err(_) => Ok(None),
     }
 }
 
 /// Sends `start`, which lets the task's process continue.
-pub fn send_start(socket: &UnixStream) -> Result<(), Failed> {
+pub fn send_start(socket: &UnixStream) -> Result<(), StartFailure> {
     Record::new(START)
         .send(socket)
-        .map_err(|_| Failed::message(Stage::Launcher, "the new process died before it started the task"))
+        .map_err(|_| StartFailure::from_message(Stage::Launcher, "the new process died before it started the task"))
 }
 
 /// Waits for the executor's `start` message.
-pub fn await_start(socket: &UnixStream) -> Result<(), Failed> {
+pub fn await_start(socket: &UnixStream) -> Result<(), StartFailure> {
     Record::receive(socket).map(drop).map_err(socket_error)
 }
 
 /// Waits until the program runs.
-pub fn await_exec(socket: &UnixStream) -> Result<(), Failed> {
+pub fn await_exec(socket: &UnixStream) -> Result<(), StartFailure> {
     match Record::receive(socket) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(socket_error(error)),
-        Ok(record) => Err(failure(&record)),
+        Ok(record) => Err(parse_failure(&record)),
     }
 }
 
 /// Has the kernel kill this process when the executor, its parent, dies. A change of user clears the setting.
-pub fn die_with_executor(socket: &UnixStream) -> Result<(), Failed> {
-    sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))?;
+pub fn die_with_executor(socket: &UnixStream) -> Result<(), StartFailure> {
+    sys::die_with_parent().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "parent death signal"))?;
     if sys::is_peer_closed(socket) {
         sys::exit_now(137);
     }
@@ -64,15 +64,15 @@ pub fn die_with_executor(socket: &UnixStream) -> Result<(), Failed> {
 }
 
 /// Reports a start failure and exits.
-pub fn abort(socket: &UnixStream, failed: &Failed) -> ! {
-    drop(failed.to_record().send(socket));
+pub fn abort(socket: &UnixStream, failure: &StartFailure) -> ! {
+    drop(failure.to_record().send(socket));
     sys::exit_now(127)
 }
 
-fn failure(record: &Record) -> Failed {
-    Failed::from_record(record).unwrap_or_else(|error| Failed::message(Stage::Spec, error))
+fn parse_failure(record: &Record) -> StartFailure {
+    StartFailure::from_record(record).unwrap_or_else(|error| StartFailure::from_message(Stage::Spec, error))
 }
 
-fn socket_error(error: io::Error) -> Failed {
-    Failed::system(Stage::Fork, &error, "start report")
+fn socket_error(error: io::Error) -> StartFailure {
+    StartFailure::from_io(Stage::Fork, &error, "start report")
 }

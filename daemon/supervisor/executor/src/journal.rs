@@ -24,7 +24,7 @@ const MAX_QUEUED_BYTES: usize = 1 << 20;
 /// The journal's own line length limit. Longer lines are split.
 const MAX_LINE_BYTES: usize = 48 << 10;
 /// How many datagrams one system call sends.
-const BATCH: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// The delay before reconnecting to a journal that refused a connection.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
@@ -37,18 +37,18 @@ pub struct Journal {
     /// The fields that precede each line, by stream.
     prefixes: [Vec<u8>; 2],
     /// The unterminated last line, by stream.
-    open: [Vec<u8>; 2],
+    partial_lines: [Vec<u8>; 2],
     /// The queued lines, each encoded as stream, length and bytes.
     queue: Vec<u8>,
     /// How much of `queue` was sent.
-    sent: usize,
+    sent_bytes: usize,
     blocked_since: Option<Instant>,
-    dropped: u64,
+    dropped_lines: u64,
 }
 
 impl Journal {
     /// Connects to the journal. Returns `None` on a host without one.
-    pub fn open(spec: &JournalSpec) -> Option<Self> {
+    pub fn try_connect(spec: &JournalSpec) -> Option<Self> {
         let socket = connect(spec).ok()?;
         let prefix = |priority: u8| {
             let mut prefix = format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER={}\n", spec.identifier).into_bytes();
@@ -65,11 +65,11 @@ impl Journal {
             reconnect_at: None,
             // The syslog priorities `info` and `err`.
             prefixes: [prefix(6), prefix(3)],
-            open: [Vec::new(), Vec::new()],
+            partial_lines: [Vec::new(), Vec::new()],
             queue: Vec::new(),
-            sent: 0,
+            sent_bytes: 0,
             blocked_since: None,
-            dropped: 0,
+            dropped_lines: 0,
         })
     }
 
@@ -82,20 +82,20 @@ impl Journal {
                 Some(end) => (&data[..end], &data[end + 1..]),
                 None => (data, &[][..]),
             };
-            let available = MAX_LINE_BYTES - self.open[stream_index].len();
+            let available = MAX_LINE_BYTES - self.partial_lines[stream_index].len();
             if line.len() > available {
-                self.open[stream_index].extend_from_slice(&line[..available]);
-                self.close(stream_index);
+                self.partial_lines[stream_index].extend_from_slice(&line[..available]);
+                self.enqueue_partial_line(stream_index);
                 data = &data[available..];
                 continue;
             }
             if end.is_none() {
-                self.open[stream_index].extend_from_slice(line);
-            } else if self.open[stream_index].is_empty() {
+                self.partial_lines[stream_index].extend_from_slice(line);
+            } else if self.partial_lines[stream_index].is_empty() {
                 self.enqueue(stream_index, line);
             } else {
-                self.open[stream_index].extend_from_slice(line);
-                self.close(stream_index);
+                self.partial_lines[stream_index].extend_from_slice(line);
+                self.enqueue_partial_line(stream_index);
             }
             data = rest;
         }
@@ -103,20 +103,20 @@ impl Journal {
     }
 
     /// Ends a stream and queues its unterminated last line.
-    pub fn end(&mut self, stream: Stream) {
+    pub fn end_stream(&mut self, stream: Stream) {
         let stream_index = index_of_stream(stream);
-        if !self.open[stream_index].is_empty() {
-            self.close(stream_index);
+        if !self.partial_lines[stream_index].is_empty() {
+            self.enqueue_partial_line(stream_index);
             self.send();
         }
     }
 
     /// Returns the descriptor and timeout to poll if lines or a report of dropped lines are pending. Sending cannot
     /// wait for more output, which may never come.
-    pub fn blocked(&self) -> Option<(BorrowedFd<'_>, Duration)> {
+    pub fn poll_interest(&self) -> Option<(BorrowedFd<'_>, Duration)> {
         let timeout = match self.blocked_since {
             Some(blocked_since) => SEND_TIMEOUT.saturating_sub(blocked_since.elapsed()),
-            None if self.dropped > 0 => RECONNECT_DELAY,
+            None if self.dropped_lines > 0 => RECONNECT_DELAY,
             None => return None,
         };
         Some((self.socket.as_ref()?.as_fd(), timeout))
@@ -124,18 +124,18 @@ impl Journal {
 
     /// Sends queued lines and drops those that have timed out.
     pub fn send(&mut self) {
-        if self.sent < self.queue.len()
-            && let Err(error) = self.send_waiting()
+        if self.sent_bytes < self.queue.len()
+            && let Err(error) = self.send_queued()
             && error.kind() != io::ErrorKind::WouldBlock
         {
             self.disconnect();
         }
-        if self.socket.is_none() && self.reconnect_at.is_some_and(|at| at <= Instant::now()) {
+        if self.socket.is_none() && self.reconnect_at.is_some_and(|reconnect_at| reconnect_at <= Instant::now()) {
             self.socket = connect(&self.spec).ok();
             self.reconnect_at = self.socket.is_none().then(|| Instant::now() + RECONNECT_DELAY);
         }
-        if self.sent == self.queue.len() {
-            (self.sent, self.blocked_since) = (0, None);
+        if self.sent_bytes == self.queue.len() {
+            (self.sent_bytes, self.blocked_since) = (0, None);
             self.queue.clear();
             // Release the memory of a burst, since the task may run for years.
             if self.queue.capacity() > MAX_LINE_BYTES {
@@ -152,10 +152,10 @@ impl Journal {
     /// resolves the sender's unit only on reading, which fails once this process is gone.
     pub fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            self.end(stream);
+            self.end_stream(stream);
         }
         let deadline = Instant::now() + FLUSH_TIMEOUT;
-        while let Some((socket, timeout)) = self.blocked() {
+        while let Some((socket, timeout)) = self.poll_interest() {
             if Instant::now() >= deadline {
                 break;
             }
@@ -166,7 +166,7 @@ impl Journal {
         self.report_dropped();
         // Allow extra time for the report of dropped lines, because a busy journal does not accept it at once either.
         let report_deadline = deadline + FLUSH_TIMEOUT;
-        while let Some((socket, timeout)) = self.blocked()
+        while let Some((socket, timeout)) = self.poll_interest()
             && Instant::now() < report_deadline
         {
             drop(sys::wait_writable(socket, timeout));
@@ -177,20 +177,20 @@ impl Journal {
         }
     }
 
-    fn close(&mut self, stream_index: usize) {
-        let line = std::mem::take(&mut self.open[stream_index]);
+    fn enqueue_partial_line(&mut self, stream_index: usize) {
+        let line = std::mem::take(&mut self.partial_lines[stream_index]);
         self.enqueue(stream_index, &line);
     }
 
     /// Appends a line to the queue.
     fn enqueue(&mut self, stream_index: usize, line: &[u8]) {
         // Compact in large steps, because moving the queue costs about as much as sending a line.
-        if self.queue.len() + line.len() > MAX_QUEUED_BYTES && self.sent >= MAX_QUEUED_BYTES / 8 {
-            self.queue.drain(..self.sent);
-            self.sent = 0;
+        if self.queue.len() + line.len() > MAX_QUEUED_BYTES && self.sent_bytes >= MAX_QUEUED_BYTES / 8 {
+            self.queue.drain(..self.sent_bytes);
+            self.sent_bytes = 0;
         }
         if self.queue.len() + line.len() > MAX_QUEUED_BYTES {
-            self.dropped += 1;
+            self.dropped_lines += 1;
             return;
         }
         self.queue.push(stream_index as u8);
@@ -198,19 +198,19 @@ impl Journal {
         self.queue.extend_from_slice(line);
     }
 
-    fn send_waiting(&mut self) -> io::Result<()> {
+    fn send_queued(&mut self) -> io::Result<()> {
         // Returning an error would restart the reconnect delay with every line.
         let Some(socket) = &self.socket else { return Ok(()) };
         loop {
-            let lines = Lines(&self.queue[self.sent..]).take(BATCH);
+            let lines = QueuedLines(&self.queue[self.sent_bytes..]).take(BATCH_SIZE);
             let messages: Vec<[&[u8]; 3]> =
                 lines.map(|(stream_index, line)| [&*self.prefixes[stream_index], line, &b"\n"[..]]).collect();
             if messages.is_empty() {
                 return Ok(());
             }
-            let count = sys::send_all(socket, &messages)?;
+            let count = sys::send_datagrams(socket, &messages)?;
             self.blocked_since = None;
-            self.sent += messages[..count].iter().map(|[_, line, _]| HEADER_BYTES + line.len()).sum::<usize>();
+            self.sent_bytes += messages[..count].iter().map(|[_, line, _]| HEADER_BYTES + line.len()).sum::<usize>();
         }
     }
 
@@ -221,19 +221,19 @@ impl Journal {
     }
 
     fn drop_queued(&mut self) {
-        self.dropped += Lines(&self.queue[self.sent..]).count() as u64;
+        self.dropped_lines += QueuedLines(&self.queue[self.sent_bytes..]).count() as u64;
         self.queue = Vec::new();
-        (self.sent, self.blocked_since) = (0, None);
+        (self.sent_bytes, self.blocked_since) = (0, None);
     }
 
     /// Reports the number of dropped lines to the journal.
     fn report_dropped(&mut self) {
-        let Some(socket) = self.socket.as_ref().filter(|_| self.dropped > 0) else { return };
-        let text = logs::dropped_lines_message(self.dropped);
+        let Some(socket) = self.socket.as_ref().filter(|_| self.dropped_lines > 0) else { return };
+        let text = logs::dropped_lines_message(self.dropped_lines);
         let message = [&*self.prefixes[1], text.as_bytes(), &b"\n"[..]];
-        match sys::send_all(socket, &[message]) {
+        match sys::send_datagrams(socket, &[message]) {
             Ok(0) => {}
-            Ok(_) => self.dropped = 0,
+            Ok(_) => self.dropped_lines = 0,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => self.disconnect(),
         }
@@ -244,14 +244,14 @@ impl Journal {
 const HEADER_BYTES: usize = 5;
 
 /// An iterator over queued lines.
-struct Lines<'a>(&'a [u8]);
+struct QueuedLines<'a>(&'a [u8]);
 
-impl<'a> Iterator for Lines<'a> {
+impl<'a> Iterator for QueuedLines<'a> {
     type Item = (usize, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (head, rest) = self.0.split_first_chunk::<HEADER_BYTES>()?;
-        let [stream_index, a, b, c, d] = *head;
+        let (header, rest) = self.0.split_first_chunk::<HEADER_BYTES>()?;
+        let [stream_index, a, b, c, d] = *header;
         let (line, rest) = rest.split_at_checked(u32::from_ne_bytes([a, b, c, d]) as usize)?;
         self.0 = rest;
         Some((usize::from(stream_index), line))
@@ -270,7 +270,7 @@ fn index_of_stream(stream: Stream) -> usize {
 fn wait_for_reader(socket: &UnixDatagram, deadline: Instant) {
     let mut is_barrier_sent = false;
     // There is no notification for an empty send queue, so poll.
-    let mut pause = Duration::from_micros(100);
+    let mut backoff = Duration::from_micros(100);
     while Instant::now() < deadline {
         if !is_barrier_sent {
             is_barrier_sent = match socket.send(&[]) {
@@ -278,11 +278,11 @@ fn wait_for_reader(socket: &UnixDatagram, deadline: Instant) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
                 Err(_) => return,
             };
-        } else if !sys::unread(socket).is_ok_and(|bytes| bytes > 0) {
+        } else if !sys::unread_bytes(socket).is_ok_and(|bytes| bytes > 0) {
             return;
         }
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(20));
+        std::thread::sleep(backoff);
+        backoff = (backoff * 2).min(Duration::from_millis(20));
     }
 }
 
@@ -306,7 +306,7 @@ mod tests {
             let socket = UnixDatagram::bind(&path).unwrap();
             socket.set_nonblocking(true).unwrap();
             let spec = JournalSpec { socket: path.clone(), identifier: "t".into(), fields: vec![b"F=1".to_vec()] };
-            (Self(socket, path), Journal::open(&spec).unwrap())
+            (Self(socket, path), Journal::try_connect(&spec).unwrap())
         }
         fn next(&self) -> Option<String> {
             let mut buffer = vec![0; 2 * MAX_LINE_BYTES];
@@ -317,11 +317,12 @@ mod tests {
         fn finish(&self, journal: &mut Journal) -> Vec<String> {
             std::thread::scope(|scope| {
                 let reader = scope.spawn(|| {
-                    let all = std::iter::from_fn(|| {
+                    let datagrams = std::iter::from_fn(|| {
                         std::thread::sleep(Duration::from_millis(20));
                         Some(self.next().unwrap_or_else(|| "nothing yet".to_owned()))
                     });
-                    all.take_while(|datagram| !datagram.is_empty())
+                    datagrams
+                        .take_while(|datagram| !datagram.is_empty())
                         .filter(|datagram| datagram != "nothing yet")
                         .collect()
                 });
@@ -330,7 +331,7 @@ mod tests {
                 reader.join().unwrap()
             })
         }
-        fn texts(&self) -> Vec<String> {
+        fn messages(&self) -> Vec<String> {
             let text = |datagram: String| datagram.split_once("MESSAGE=").unwrap().1.trim_end_matches('\n').to_owned();
             std::iter::from_fn(|| self.next().map(text)).collect()
         }
@@ -342,14 +343,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_whole_with_their_fields_and_the_priority_of_their_stream() {
+    fn sends_complete_lines_with_fields_and_stream_priority() {
         let (receiver, mut journal) = Receiver::new("fields");
         journal.write(Stream::Stdout, b"one\ntw");
         journal.write(Stream::Stderr, b"bad\n");
         journal.write(Stream::Stdout, b"o\nend");
         assert_eq!(receiver.next().unwrap(), "PRIORITY=6\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=one\n");
         assert_eq!(receiver.next().unwrap(), "PRIORITY=3\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=bad\n");
-        assert_eq!(receiver.texts(), ["two"]);
+        assert_eq!(receiver.messages(), ["two"]);
         journal.write(Stream::Stderr, b"more\n");
         let last = [
             "PRIORITY=3\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=more\n",
@@ -359,11 +360,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_too_long_becomes_several() {
+    fn splits_overlong_lines() {
         let (receiver, mut journal) = Receiver::new("long");
         let line = "x".repeat(MAX_LINE_BYTES + 10);
         journal.write(Stream::Stdout, format!("a\n{line}\nb\n").as_bytes());
-        let lengths: Vec<usize> = receiver.texts().iter().map(String::len).collect();
+        let lengths: Vec<usize> = receiver.messages().iter().map(String::len).collect();
         assert_eq!(lengths, [1, MAX_LINE_BYTES, 10, 1]);
     }
 
@@ -372,20 +373,20 @@ mod tests {
         let (receiver, mut journal) = Receiver::new("full");
         let lines = "0123456789\n".repeat(10_000);
         let (started_at, mut written) = (Instant::now(), 0);
-        while journal.dropped == 0 {
+        while journal.dropped_lines == 0 {
             journal.write(Stream::Stdout, lines.as_bytes());
             written += 10_000;
             assert!(started_at.elapsed() < Duration::from_secs(60), "no line was dropped");
         }
         journal.drop_queued();
-        let dropped = journal.dropped;
-        assert!(journal.blocked().is_some(), "the drop report is pending without further output");
-        let mut received = receiver.texts();
+        let dropped = journal.dropped_lines;
+        assert!(journal.poll_interest().is_some(), "the drop report is pending without further output");
+        let mut received = receiver.messages();
         journal.send();
-        received.extend(receiver.texts());
+        received.extend(receiver.messages());
         assert_eq!(received.pop().unwrap(), format!("nomadd: {dropped} lines only in the file"));
         assert_eq!(received.len() as u64 + dropped, written);
-        assert_eq!(journal.dropped, 0);
+        assert_eq!(journal.dropped_lines, 0);
     }
 
     #[test]
@@ -397,21 +398,21 @@ mod tests {
         // This almost fills the queue.
         journal.write(Stream::Stdout, text(0..1000).as_bytes());
         while received.len() < 140 {
-            received.extend(receiver.texts());
+            received.extend(receiver.messages());
             journal.send();
         }
-        received.extend(receiver.texts());
+        received.extend(receiver.messages());
         journal.write(Stream::Stdout, text(1000..1150).as_bytes());
-        while journal.blocked().is_some() {
-            received.extend(receiver.texts());
+        while journal.poll_interest().is_some() {
+            received.extend(receiver.messages());
             journal.send();
         }
-        received.extend(receiver.texts());
+        received.extend(receiver.messages());
         assert!(received == lines(0..1150), "received {} lines", received.len());
     }
 
     #[test]
-    fn a_journal_that_is_back_gets_the_lines_of_a_task_that_never_paused() {
+    fn reconnects_to_a_restarted_journal_during_continuous_output() {
         let (receiver, mut journal) = Receiver::new("back");
         let path = receiver.1.clone();
         drop(receiver);
@@ -422,7 +423,7 @@ mod tests {
         journal.reconnect_at = Some(Instant::now());
         journal.write(Stream::Stdout, b"two\n");
         journal.send();
-        assert_eq!(receiver.texts(), ["two", "nomadd: 1 lines only in the file"]);
+        assert_eq!(receiver.messages(), ["two", "nomadd: 1 lines only in the file"]);
     }
 
     #[test]
@@ -430,8 +431,8 @@ mod tests {
         let (receiver, mut journal) = Receiver::new("gone");
         drop(receiver);
         journal.write(Stream::Stdout, b"one\ntwo\n");
-        assert!(journal.blocked().is_none());
-        assert_eq!(journal.dropped, 2);
+        assert!(journal.poll_interest().is_none());
+        assert_eq!(journal.dropped_lines, 2);
         journal.finish();
     }
 }

@@ -7,17 +7,17 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use nomadd_executor::report::{Failed, Stage};
-use nomadd_executor::spec::{ExecSpec, Owner, TaskSpec, Terminal};
+use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::spec::{CgroupOwner, ExecSpec, TaskSpec, Terminal};
 use nomadd_executor::{cgroup, handshake, program, sys};
 
 use crate::launcher::Launcher;
 
 /// Starts the task with the given standard streams; `None` is `/dev/null`.
-pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Failed> {
+pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, StartFailure> {
     let launcher = Launcher::for_task(spec)?;
     let (parent_socket, child_socket) =
-        UnixStream::pair().map_err(|error| Failed::system(Stage::Fork, &error, "socket"))?;
+        UnixStream::pair().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "socket"))?;
     let clone_target = cgroup::clone_target(&spec.cgroups);
     let (fork, initial_cgroup) = match &clone_target {
         Some((directory, descriptor)) => match sys::fork(Some(descriptor.as_fd())) {
@@ -27,7 +27,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Fail
         },
         None => (sys::fork(None), None),
     };
-    match fork.map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
+    match fork.map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
             drop((child_socket, streams));
             match launcher {
@@ -38,26 +38,26 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Fail
         sys::Fork::Child => {
             // Only the executor may hold the other end, so that the child notices its death.
             drop(parent_socket);
-            let Err(failed) = become_task(spec, launcher.as_ref(), initial_cgroup, &streams, &child_socket);
-            handshake::abort(&child_socket, &failed)
+            let Err(failure) = become_task(spec, launcher.as_ref(), initial_cgroup, &streams, &child_socket);
+            handshake::abort(&child_socket, &failure)
         }
     }
 }
 
 /// Executes an exec session's command. Returns only on an error.
-pub fn exec(spec: &ExecSpec) -> Failed {
+pub fn exec(spec: &ExecSpec) -> StartFailure {
     let prepare = || {
-        sys::set_session();
+        sys::start_session();
         cgroup::join(spec.cgroups.iter().map(PathBuf::as_path))?;
         if spec.terminal == Terminal::Pty {
             sys::set_controlling_terminal()
-                .map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
+                .map_err(|error| StartFailure::from_io(Stage::Terminal, &error, "controlling terminal"))?;
         }
-        program::limit(&spec.command)?;
+        program::apply_limits(&spec.command)?;
         program::switch_user(&spec.command)
     };
     match prepare() {
-        Err(failed) => failed,
+        Err(failure) => failure,
         Ok(()) => program::execute(&spec.command, None),
     }
 }
@@ -68,16 +68,17 @@ fn become_task(
     initial_cgroup: Option<&Path>,
     streams: &[Option<OwnedFd>; 3],
     socket: &UnixStream,
-) -> Result<Infallible, Failed> {
-    sys::set_session();
+) -> Result<Infallible, StartFailure> {
+    sys::start_session();
     // A child inherits the unit's cgroups.
-    let joined = spec.cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Unit).map(|cgroup| &*cgroup.directory);
-    cgroup::join(joined.filter(|directory| Some(*directory) != initial_cgroup))?;
+    let cgroups_to_join =
+        spec.cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Unit).map(|cgroup| &*cgroup.directory);
+    cgroup::join(cgroups_to_join.filter(|directory| Some(*directory) != initial_cgroup))?;
     // The executor's standard streams are /dev/null, which streams without a pipe inherit.
     for (target_fd, stream) in (0..).zip(streams) {
         if let Some(stream) = stream {
             sys::duplicate_to(stream, target_fd)
-                .map_err(|error| Failed::system(Stage::Fork, &error, "standard streams"))?;
+                .map_err(|error| StartFailure::from_io(Stage::Fork, &error, "standard streams"))?;
         }
     }
     // Close the executor's directories, or the task's working directory could reach them through /proc/self/fd.
@@ -88,7 +89,7 @@ fn become_task(
         handshake::die_with_executor(socket)?;
         return Err(launcher.execute(socket));
     }
-    program::limit(&spec.command)?;
+    program::apply_limits(&spec.command)?;
     program::switch_user(&spec.command)?;
     handshake::die_with_executor(socket)?;
     Err(program::execute(&spec.command, None))

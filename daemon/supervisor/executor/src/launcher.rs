@@ -7,8 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use nomadd_executor::cgroup::{self, RaisedLimits};
-use nomadd_executor::process::own_children;
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::process::child_pids;
+use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::TaskSpec;
 use nomadd_executor::{CONTROL_FD, LAUNCHER_NAME, handshake, sys};
 
@@ -26,75 +26,75 @@ pub struct Launcher {
 
 impl Launcher {
     /// Prepares the start of a task that needs the launcher.
-    pub fn for_task(spec: &TaskSpec) -> Result<Option<Self>, Failed> {
+    pub fn for_task(spec: &TaskSpec) -> Result<Option<Self>, StartFailure> {
         if spec.container.is_none() && spec.mounts.is_empty() {
             return Ok(None);
         }
-        let executor_path = seal::own_path()
-            .map_err(|error| Failed::message(Stage::Launcher, format_args!("cannot locate it: {error}")))?;
-        let limits = RaisedLimits::to(PROCESSES_DURING_START, &spec.cgroups);
+        let executor_path = seal::installed_path()
+            .map_err(|error| StartFailure::from_message(Stage::Launcher, format_args!("cannot locate it: {error}")))?;
+        let limits = RaisedLimits::raise_to(PROCESSES_DURING_START, &spec.cgroups);
         Ok(Some(Self { binary: executor_path.with_file_name(LAUNCHER_NAME), limits }))
     }
 
     /// Executes the launcher in the forked child. Returns only on an error.
-    pub fn execute(&self, socket: &UnixStream) -> Failed {
+    pub fn execute(&self, socket: &UnixStream) -> StartFailure {
         // The executor's own connection occupies this descriptor, so `socket` cannot.
         let error = match sys::duplicate_to(socket, CONTROL_FD) {
             Ok(()) => seal::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
             Err(error) => error,
         };
-        Failed::message(Stage::Launcher, format_args!("cannot execute {}: {error}", self.binary.display()))
+        StartFailure::from_message(Stage::Launcher, format_args!("cannot execute {}: {error}", self.binary.display()))
     }
 
     /// Completes the handshake in the executor and returns the task's process ID. A failure leaves no process behind.
-    pub fn supervise(self, launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
-        let started = await_created(launcher, spec, socket).and_then(|pid| {
+    pub fn supervise(self, launcher_pid: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, StartFailure> {
+        let result = await_created(launcher_pid, spec, socket).and_then(|pid| {
             self.limits.restore()?;
             handshake::send_start(socket)?;
             handshake::await_exec(socket).map(|()| pid)
         });
-        if started.is_err() {
+        if result.is_err() {
             kill_children();
         }
-        started
+        result
     }
 }
 
 /// Waits until the task's process exists and is the only child left.
-fn await_created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
+fn await_created(launcher_pid: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, StartFailure> {
     // If this fails the launcher has exited, and its report or its exit status gives the reason.
     drop(spec.to_record().send(socket));
     if spec.container.is_none() {
         // The launcher itself becomes the task.
-        return handshake::receive_created(socket)?.ok_or_else(|| launcher_died(sys::wait_for(launcher)));
+        return handshake::receive_created(socket)?.ok_or_else(|| launcher_exit_error(sys::wait_for(launcher_pid)));
     }
     // A partly created container keeps the socket open, so only the launcher's exit shows that no response will arrive.
-    let exit = sys::wait_for(launcher);
-    let socket_error = |error| Failed::system(Stage::Fork, &error, "start report");
+    let exit = sys::wait_for(launcher_pid);
+    let socket_error = |error| StartFailure::from_io(Stage::Fork, &error, "start report");
     socket.set_nonblocking(true).map_err(socket_error)?;
-    let pid = handshake::receive_created(socket)?.ok_or_else(|| launcher_died(exit))?;
+    let pid = handshake::receive_created(socket)?.ok_or_else(|| launcher_exit_error(exit))?;
     socket.set_nonblocking(false).map_err(socket_error)?;
     // The intermediate process counts against the task's limit until it is reaped.
-    for child in own_children().into_iter().filter(|child| *child != pid) {
+    for child in child_pids().into_iter().filter(|child| *child != pid) {
         sys::wait_for(child);
     }
     Ok(pid)
 }
 
-fn launcher_died(exit: Option<sys::Reaped>) -> Failed {
+fn launcher_exit_error(exit: Option<sys::ChildExit>) -> StartFailure {
     let reason = match exit {
         Some(exit) if exit.signal > 0 => format!("it was killed by signal {}", exit.signal),
         Some(exit) => format!("it exited with code {}", exit.exit_code),
         None => "it has disappeared".to_owned(),
     };
-    Failed::message(Stage::Launcher, reason)
+    StartFailure::from_message(Stage::Launcher, reason)
 }
 
 /// Kills and reaps all children, including newly orphaned ones. The container's mounts disappear with its last process.
 fn kill_children() {
     loop {
-        let children = own_children();
-        if cgroup::kill_all(children.clone()) != cgroup::Found::Some {
+        let children = child_pids();
+        if cgroup::kill_all(children.clone()) != cgroup::KillOutcome::Signalled {
             return;
         }
         for child in children {

@@ -2,17 +2,17 @@
 
 /// Returns the index of the first newline.
 pub fn first_newline(data: &[u8]) -> Option<usize> {
-    find(data, libc::memchr)
+    find_newline(data, libc::memchr)
 }
 
 /// Returns the index of the last newline.
 pub fn last_newline(data: &[u8]) -> Option<usize> {
-    find(data, libc::memrchr)
+    find_newline(data, libc::memrchr)
 }
 
-type Search = unsafe extern "C" fn(*const libc::c_void, libc::c_int, libc::size_t) -> *mut libc::c_void;
+type SearchFn = unsafe extern "C" fn(*const libc::c_void, libc::c_int, libc::size_t) -> *mut libc::c_void;
 
-fn find(data: &[u8], search: Search) -> Option<usize> {
+fn find_newline(data: &[u8], search: SearchFn) -> Option<usize> {
     if data.is_empty() {
         return None;
     }
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn line_feeds_are_found_from_both_ends() {
+    fn finds_first_and_last_newline() {
         for (data, first, last) in
             [("", None, None), ("a\0b", None, None), ("\n", Some(0), Some(0)), ("a\n\0\nb", Some(1), Some(3))]
         {

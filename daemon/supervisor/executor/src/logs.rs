@@ -90,7 +90,7 @@ pub fn dropped_lines_message(lines: u64) -> String {
 }
 
 /// Parses the count from a message about dropped lines. Returns `None` for any other text.
-pub fn missing_lines(text: &str) -> Option<u64> {
+pub fn parse_dropped_lines(text: &str) -> Option<u64> {
     text.strip_prefix("nomadd: ")?.strip_suffix(" lines only in the file")?.parse().ok()
 }
 
@@ -159,10 +159,10 @@ pub struct Writer {
     /// The offset of the last line in the file, if known.
     line_start_offset: u64,
     /// What was lost since the last successful write, not yet marked in the log.
-    unmarked: Loss,
-    lost: Loss,
+    unmarked_loss: Loss,
+    total_loss: Loss,
     /// The lost length of the current line, if its remainder must be discarded too.
-    lost_line: Option<u64>,
+    partial_line_lost_bytes: Option<u64>,
 }
 
 impl Writer {
@@ -185,9 +185,9 @@ impl Writer {
             size,
             at_line_start,
             line_start_offset: if at_line_start { size } else { 0 },
-            unmarked: Loss::default(),
-            lost: Loss::default(),
-            lost_line: None,
+            unmarked_loss: Loss::default(),
+            total_loss: Loss::default(),
+            partial_line_lost_bytes: None,
         };
         for old in files.iter().filter(|file| file.index + rotation.max_files <= index) {
             drop(fs::remove_file(&old.path));
@@ -197,34 +197,34 @@ impl Writer {
 
     /// Appends bytes, rotating between lines where possible.
     pub fn write(&mut self, mut data: &[u8]) {
-        if self.lost_line.is_some_and(|discarded| discarded < MAX_DISCARD_BYTES) {
+        if self.partial_line_lost_bytes.is_some_and(|discarded| discarded < MAX_DISCARD_BYTES) {
             let end = first_newline(data).map_or(data.len(), |newline| newline + 1);
-            self.lose(&data[..end]);
+            self.record_loss(&data[..end]);
             data = &data[end..];
         } else {
             // Do not discard output without newlines, such as a progress bar, forever.
-            self.lost_line = None;
+            self.partial_line_lost_bytes = None;
         }
         while !data.is_empty() {
             let available =
                 usize::try_from(self.rotation.max_file_size.saturating_sub(self.size)).unwrap_or(usize::MAX);
             if data.len() <= available {
-                return self.put(data);
+                return self.write_or_discard(data);
             }
-            let cut = match last_newline(&data[..available]) {
+            let split_at = match last_newline(&data[..available]) {
                 Some(newline) => newline + 1,
                 None if self.at_line_start && self.size > 0 => 0,
                 None if self.line_start_offset > 0 => match self.rest_of_line(data) {
                     Some(end) => end,
-                    None => return self.put(data),
+                    None => return self.write_or_discard(data),
                 },
                 None => available,
             };
-            self.put(&data[..cut]);
-            data = &data[cut..];
+            self.write_or_discard(&data[..split_at]);
+            data = &data[split_at..];
             if self.rotate().is_err() {
                 // Rotation failed, so these bytes are lost. The next write retries.
-                return self.lose(data);
+                return self.record_loss(data);
             }
         }
     }
@@ -244,51 +244,51 @@ impl Writer {
     }
 
     /// Returns the amount of lost output.
-    pub fn lost(&self) -> Loss {
-        self.lost
+    pub fn total_loss(&self) -> Loss {
+        self.total_loss
     }
 
-    fn lose(&mut self, data: &[u8]) {
+    fn record_loss(&mut self, data: &[u8]) {
         if data.is_empty() {
             return;
         }
         let lines = data.iter().filter(|byte| **byte == b'\n').count() as u64;
         // A partial line is counted later, when its end is discarded.
         let loss = Loss { lines, bytes: data.len() as u64 };
-        self.lost += loss;
-        self.unmarked += loss;
-        self.lost_line = match last_newline(data) {
+        self.total_loss += loss;
+        self.unmarked_loss += loss;
+        self.partial_line_lost_bytes = match last_newline(data) {
             Some(newline) if newline + 1 == data.len() => None,
             Some(newline) => Some((data.len() - newline - 1) as u64),
-            None => Some(self.lost_line.unwrap_or_default() + data.len() as u64),
+            None => Some(self.partial_line_lost_bytes.unwrap_or_default() + data.len() as u64),
         };
     }
 
     /// Returns whether a loss has not been marked in the log yet.
-    pub fn is_unmarked(&self) -> bool {
-        self.unmarked != Loss::default()
+    pub fn has_unmarked_loss(&self) -> bool {
+        self.unmarked_loss != Loss::default()
     }
 
     /// Writes the loss marker if there is space again.
-    pub fn mark(&mut self) {
-        if self.is_unmarked() {
+    pub fn write_loss_marker(&mut self) {
+        if self.has_unmarked_loss() {
             let newline = if self.at_line_start { "" } else { "\n" };
-            let mark = format!("{newline}[nomadd: {} of this log could not be written]\n", self.unmarked);
-            if self.append(mark.as_bytes()).1.is_ok() {
-                self.unmarked = Loss::default();
+            let marker = format!("{newline}[nomadd: {} of this log could not be written]\n", self.unmarked_loss);
+            if self.append(marker.as_bytes()).1.is_ok() {
+                self.unmarked_loss = Loss::default();
             }
         }
     }
 
-    fn put(&mut self, data: &[u8]) {
-        self.mark();
-        if self.is_unmarked() {
+    fn write_or_discard(&mut self, data: &[u8]) {
+        self.write_loss_marker();
+        if self.has_unmarked_loss() {
             // Without a marker, output after the gap would look like a continuation of the output before it.
-            return self.lose(data);
+            return self.record_loss(data);
         }
         let (written, result) = self.append(data);
         if result.is_err() {
-            self.lose(&data[written..]);
+            self.record_loss(&data[written..]);
         }
     }
 
@@ -306,7 +306,7 @@ impl Writer {
                     self.at_line_start = data[written - 1] == b'\n';
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if is_full(&error) && self.remove_oldest() => {}
+                Err(error) if is_disk_full(&error) && self.remove_oldest() => {}
                 Err(error) => return (written, Err(error)),
             }
         }
@@ -319,7 +319,7 @@ impl Writer {
         let path = log_directory.path().join(file_name(&self.task, self.stream, index));
         self.file = loop {
             match open_log(&path) {
-                Err(error) if is_full(&error) && self.remove_oldest() => {}
+                Err(error) if is_disk_full(&error) && self.remove_oldest() => {}
                 opened => break opened?,
             }
         };
@@ -341,36 +341,36 @@ impl Writer {
             files.pop();
             files
         });
-        let age = |file: &LogFile| fs::metadata(&file.path).and_then(|found| found.modified()).ok();
-        rotated.min_by_key(age).is_some_and(|oldest| fs::remove_file(oldest.path).is_ok())
+        let modified_at = |file: &LogFile| fs::metadata(&file.path).and_then(|metadata| metadata.modified()).ok();
+        rotated.min_by_key(modified_at).is_some_and(|oldest| fs::remove_file(oldest.path).is_ok())
     }
 }
 
 /// Returns whether the disk is full or the quota is exceeded.
-fn is_full(error: &io::Error) -> bool {
+fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
 }
 
 /// Opens a log file for appending. Tasks can write to the directory, so a symlink, FIFO or hard link at the path is
 /// replaced instead of opened.
 fn open_log(path: &Path) -> io::Result<File> {
-    let make = || OpenOptions::new().append(true).read(true).mode(0o644).create_new(true).open(path);
-    match make() {
+    let create = || OpenOptions::new().append(true).read(true).mode(0o644).create_new(true).open(path);
+    match create() {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         created => return created,
     }
     // Check the file type first, because merely opening a device can have effects, such as arming a watchdog.
-    if let Ok(found) = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path) {
-        let metadata = found.metadata()?;
+    if let Ok(path_fd) = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path) {
+        let metadata = path_fd.metadata()?;
         if metadata.is_file() && metadata.nlink() == 1 {
-            return OpenOptions::new().append(true).read(true).open(format!("/proc/self/fd/{}", found.as_raw_fd()));
+            return OpenOptions::new().append(true).read(true).open(format!("/proc/self/fd/{}", path_fd.as_raw_fd()));
         }
     }
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    make()
+    create()
 }
 
 fn last_byte(file: &mut File) -> io::Result<u8> {
@@ -385,8 +385,8 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    struct Scratch(PathBuf);
-    impl Scratch {
+    struct TempDir(PathBuf);
+    impl TempDir {
         fn new() -> Self {
             static NEXT: AtomicU32 = AtomicU32::new(0);
             let name = format!("nomadd-logs-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
@@ -399,13 +399,13 @@ mod tests {
             files.iter().map(|file| (file.index, fs::read_to_string(&file.path).unwrap())).collect()
         }
     }
-    impl Drop for Scratch {
+    impl Drop for TempDir {
         fn drop(&mut self) {
             drop(fs::remove_dir_all(&self.0));
         }
     }
 
-    fn writer(log_directory: &Scratch, max_files: u64, max_file_size: u64) -> Writer {
+    fn writer(log_directory: &TempDir, max_files: u64, max_file_size: u64) -> Writer {
         Writer::open(&log_directory.0, "web", Stream::Stdout, Rotation { max_files, max_file_size }).unwrap()
     }
     fn files(expected: &[(u64, &str)]) -> Vec<(u64, String)> {
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_of_a_stream_only_if_it_ends_in_a_plain_number() {
+    fn parse_index_accepts_only_the_streams_prefix_and_a_canonical_number() {
         assert_eq!(parse_index("web.stdout.12", "web", Stream::Stdout), Some(12));
         for other in
             ["web.stdout.", "web.stdout.01", "web.stdout.+1", "web.stderr.1", "web2.stdout.1", ".web.stdout.fifo"]
@@ -423,14 +423,14 @@ mod tests {
     }
 
     #[test]
-    fn the_journals_gaps_are_read_as_they_are_written() {
-        assert_eq!(missing_lines(&dropped_lines_message(17)), Some(17));
-        assert_eq!(missing_lines("nomadd: many lines only in the file"), None);
+    fn dropped_lines_message_round_trips() {
+        assert_eq!(parse_dropped_lines(&dropped_lines_message(17)), Some(17));
+        assert_eq!(parse_dropped_lines("nomadd: many lines only in the file"), None);
     }
 
     #[test]
-    fn files_rotate_between_lines_and_the_oldest_go() {
-        let log_directory = Scratch::new();
+    fn rotates_at_line_boundaries_and_removes_the_oldest_files() {
+        let log_directory = TempDir::new();
         let mut log = writer(&log_directory, 2, 8);
         log.write(b"one\ntwo\nthree\nfour\n");
         assert_eq!(log_directory.files(), files(&[(1, "three\n"), (2, "four\n")]));
@@ -438,18 +438,18 @@ mod tests {
 
     #[test]
     fn a_line_longer_than_a_file_is_split() {
-        let log_directory = Scratch::new();
+        let log_directory = TempDir::new();
         let mut log = writer(&log_directory, 9, 4);
         log.write(b"ab\ncdefghij\nk");
         assert_eq!(log_directory.files(), files(&[(0, "ab\n"), (1, "cdef"), (2, "ghij"), (3, "\nk")]));
     }
 
     #[test]
-    fn a_line_written_in_chunks_stays_whole_at_the_end_of_a_full_file() {
-        let log_directory = Scratch::new();
+    fn a_line_written_in_chunks_is_not_split_at_the_end_of_a_full_file() {
+        let log_directory = TempDir::new();
         let mut log = writer(&log_directory, 9, 8);
-        for piece in ["one\ntw", "o and a half", "\nthree\n"] {
-            log.write(piece.as_bytes());
+        for chunk in ["one\ntw", "o and a half", "\nthree\n"] {
+            log.write(chunk.as_bytes());
         }
         assert_eq!(log_directory.files(), files(&[(0, "one\ntwo and a half\n"), (1, "three\n")]));
         log.write(b"x");
@@ -460,8 +460,8 @@ mod tests {
     }
 
     #[test]
-    fn a_link_in_place_of_the_log_directory_is_not_followed() {
-        let (log_directory, other) = (Scratch::new(), Scratch::new());
+    fn a_symlink_replacing_the_log_directory_is_not_followed() {
+        let (log_directory, other) = (TempDir::new(), TempDir::new());
         let logs = log_directory.0.join("logs");
         fs::create_dir(&logs).unwrap();
         let mut log = Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).unwrap();
@@ -469,13 +469,13 @@ mod tests {
         std::os::unix::fs::symlink(&other.0, &logs).unwrap();
         log.write(b"one\ntwo\nthree\n");
         assert_eq!(fs::read_dir(&other.0).unwrap().count(), 0);
-        assert_eq!(log.lost().lines, 2);
+        assert_eq!(log.total_loss().lines, 2);
         assert!(Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).is_err());
     }
 
     #[test]
     fn a_restart_appends_to_the_newest_file() {
-        let log_directory = Scratch::new();
+        let log_directory = TempDir::new();
         writer(&log_directory, 5, 8).write(b"one\ntwo\nthree\n");
         writer(&log_directory, 5, 8).write(b"x\ny\n");
         assert_eq!(log_directory.files(), files(&[(0, "one\ntwo\n"), (1, "three\nx\n"), (2, "y\n")]));
@@ -484,8 +484,8 @@ mod tests {
     }
 
     #[test]
-    fn a_link_or_a_fifo_in_a_logs_place_is_replaced_and_not_followed() {
-        let log_directory = Scratch::new();
+    fn a_link_at_a_log_path_is_replaced_and_not_followed() {
+        let log_directory = TempDir::new();
         let secret = log_directory.0.join("secret");
         fs::write(&secret, "keep").unwrap();
         std::os::unix::fs::symlink(&secret, log_directory.0.join("web.stdout.0")).unwrap();
@@ -497,19 +497,19 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_vanished_loses_bytes_but_fails_nothing_and_says_so() {
-        let log_directory = Scratch::new();
+    fn output_lost_to_a_removed_directory_is_counted_and_marked() {
+        let log_directory = TempDir::new();
         let mut log = writer(&log_directory, 5, 4);
         fs::remove_dir_all(&log_directory.0).unwrap();
         log.write(b"one\ntwo\n");
-        assert_eq!(log.lost(), Loss { lines: 1, bytes: 4 });
+        assert_eq!(log.total_loss(), Loss { lines: 1, bytes: 4 });
         fs::create_dir_all(&log_directory.0).unwrap();
         log.rotation.max_file_size = 100;
         log.rotate().unwrap();
-        let mark = "[nomadd: 1 lines (4 bytes) of this log could not be written]\n";
-        log.mark();
-        assert_eq!(log_directory.files(), files(&[(1, mark)]), "the marker is written without further output");
+        let marker = "[nomadd: 1 lines (4 bytes) of this log could not be written]\n";
+        log.write_loss_marker();
+        assert_eq!(log_directory.files(), files(&[(1, marker)]), "the marker is written without further output");
         log.write(b"x\n");
-        assert_eq!(log_directory.files(), files(&[(1, &format!("{mark}x\n"))]));
+        assert_eq!(log_directory.files(), files(&[(1, &format!("{marker}x\n"))]));
     }
 }

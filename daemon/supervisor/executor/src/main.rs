@@ -25,19 +25,19 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
 use nomadd_executor::record::Record;
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::{ExecSpec, TaskSpec};
 use nomadd_executor::{CONTROL_FD, UNIT_ARGUMENT, netns, sys};
 
 fn main() -> ExitCode {
     let argument = std::env::args_os().nth(1);
-    if argument.as_ref().is_some_and(|word| word == netns::ARGUMENT) {
-        return make_namespace();
+    if argument.as_ref().is_some_and(|arg| arg == netns::ARGUMENT) {
+        return create_network_namespace();
     }
     // Re-execute from a read-only mount first, before anything has been read from the agent.
-    let sealed = seal::seal();
-    let as_unit = argument.is_some_and(|word| word == UNIT_ARGUMENT);
-    let control = if as_unit { sys::take_standard_input().ok() } else { sys::inherited(CONTROL_FD) };
+    let seal_result = seal::reexec_read_only();
+    let as_unit = argument.is_some_and(|arg| arg == UNIT_ARGUMENT);
+    let control = if as_unit { sys::take_standard_input().ok() } else { sys::take_inherited_fd(CONTROL_FD) };
     let Some(control) = control.map(UnixStream::from) else {
         eprintln!("nomadd-executor {} is started by nomadd, not by hand", env!("CARGO_PKG_VERSION"));
         return ExitCode::from(2);
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return ExitCode::SUCCESS,
         Err(error) => return reject(&control, &error.to_string()),
     };
-    if let Err(error) = sealed {
+    if let Err(error) = seal_result {
         return reject(&control, &format!("cannot protect its own binary from containers: {error}"));
     }
     match record.kind().as_str() {
@@ -59,14 +59,14 @@ fn main() -> ExitCode {
         },
         "exec" => match ExecSpec::from_record(&record) {
             Ok(spec) => {
-                let failed = match &spec.inside {
+                let failure = match &spec.target {
                     None => launch::exec(&spec),
-                    Some(inside) => match enter::exec(&spec, inside) {
-                        Ok(enter::Outcome::Ended(code)) => sys::exit_now(code),
-                        Ok(enter::Outcome::Child(failed)) | Err(failed) => failed,
+                    Some(target) => match enter::exec(&spec, target) {
+                        Ok(enter::ForkOutcome::Exited(code)) => sys::exit_now(code),
+                        Ok(enter::ForkOutcome::ChildFailed(failure)) | Err(failure) => failure,
                     },
                 };
-                drop(failed.to_record().send(&control));
+                drop(failure.to_record().send(&control));
                 ExitCode::from(127)
             }
             Err(error) => reject(&control, &error.to_string()),
@@ -76,22 +76,22 @@ fn main() -> ExitCode {
 }
 
 /// Creates a network namespace, which the multi-threaded agent cannot do itself.
-fn make_namespace() -> ExitCode {
-    let created = match std::env::args_os().nth(2) {
-        Some(path) => netns::make(path.as_ref()),
+fn create_network_namespace() -> ExitCode {
+    let result = match std::env::args_os().nth(2) {
+        Some(path) => netns::create(path.as_ref()),
         None => Err("the path is missing".to_owned()),
     };
-    match created {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(step) => {
-            eprintln!("{step}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn reject(control: &UnixStream, what: &str) -> ExitCode {
-    let failed = Failed { stage: Stage::Spec, errno: 0, what: what.to_owned() };
-    drop(failed.to_record().send(control));
+fn reject(control: &UnixStream, reason: &str) -> ExitCode {
+    let failure = StartFailure { stage: Stage::Spec, errno: 0, context: reason.to_owned() };
+    drop(failure.to_record().send(control));
     ExitCode::from(2)
 }

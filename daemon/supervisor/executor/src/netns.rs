@@ -27,16 +27,16 @@ pub fn set_default_sysctls(proc: &Path, is_set: impl Fn(&str) -> bool) {
 }
 
 /// Creates the namespace. The error names the failed step.
-pub fn make(path: &Path) -> Result<(), String> {
-    let step = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
+pub fn create(path: &Path) -> Result<(), String> {
+    let step_error = |name: &'static str| move |error: io::Error| format!("{name}: {error}");
     let target = CString::new(path.as_os_str().as_bytes()).map_err(|_| "the path contains a NUL byte".to_owned())?;
-    security::unshare(libc::CLONE_NEWNET).map_err(step("unshare"))?;
-    security::loopback_up().map_err(step("bring up the loopback interface"))?;
+    security::unshare(libc::CLONE_NEWNET).map_err(step_error("unshare"))?;
+    security::loopback_up().map_err(step_error("bring up the loopback interface"))?;
     set_default_sysctls(Path::new("/proc"), |_| false);
-    File::options().write(true).create_new(true).open(path).map_err(step("create the file"))?;
-    let mounted = mount::bind(c"/proc/self/ns/net", &target).map_err(step("mount"));
-    if mounted.is_err() {
+    File::options().write(true).create_new(true).open(path).map_err(step_error("create the file"))?;
+    let result = mount::bind(c"/proc/self/ns/net", &target).map_err(step_error("mount"));
+    if result.is_err() {
         drop(fs::remove_file(path));
     }
-    mounted
+    result
 }

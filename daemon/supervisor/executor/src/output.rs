@@ -20,13 +20,13 @@ pub struct Output {
 
 /// The state of a stream after a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flow {
+pub enum ReadState {
     /// No more data is available for now.
     Drained,
     /// More data may be available immediately.
-    More,
+    Readable,
     /// All writers have closed the stream.
-    Ended,
+    Closed,
 }
 
 impl Output {
@@ -36,7 +36,7 @@ impl Output {
     }
 
     /// Copies one buffer of output to the log files and then to the journal.
-    pub fn pump(&mut self, buffer: &mut [u8], journal: Option<&mut Journal>) -> Flow {
+    pub fn pump(&mut self, buffer: &mut [u8], journal: Option<&mut Journal>) -> ReadState {
         match self.source.read(buffer) {
             Ok(count) if count > 0 => {
                 if let Some(log) = &mut self.log {
@@ -45,28 +45,28 @@ impl Output {
                 if let Some(journal) = journal {
                     journal.write(self.stream, &buffer[..count]);
                 }
-                if count == buffer.len() { Flow::More } else { Flow::Drained }
+                if count == buffer.len() { ReadState::Readable } else { ReadState::Drained }
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Flow::More,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flow::Drained,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => ReadState::Readable,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => ReadState::Drained,
             // A terminal reports end of file as an error.
             Ok(_) | Err(_) => {
                 if let Some(journal) = journal {
-                    journal.end(self.stream);
+                    journal.end_stream(self.stream);
                 }
-                Flow::Ended
+                ReadState::Closed
             }
         }
     }
 
     /// Returns the log writer if it has lost output and has not yet written a marker for it.
-    pub fn unmarked(&mut self) -> Option<&mut Writer> {
-        self.log.as_mut().filter(|log| log.is_unmarked())
+    pub fn log_with_unmarked_loss(&mut self) -> Option<&mut Writer> {
+        self.log.as_mut().filter(|log| log.has_unmarked_loss())
     }
 
     /// Returns the amount of output lost so far.
-    pub fn lost(&self) -> Loss {
-        self.log.as_ref().map(Writer::lost).unwrap_or_default()
+    pub fn total_loss(&self) -> Loss {
+        self.log.as_ref().map(Writer::total_loss).unwrap_or_default()
     }
 }
 

@@ -7,90 +7,100 @@
 use std::collections::BTreeSet;
 
 use crate::container::{
-    CAPABILITIES, ContainerSpec, ContainerUser, Instruction, NewPrivileges, Privileged, Seccomp, capability_number,
+    BpfInstruction, CAPABILITIES, ContainerSpec, ContainerUser, NewPrivileges, PrivilegeMode, Seccomp,
+    capability_number,
 };
-use crate::report::{Failed, Stage};
+use crate::report::{Stage, StartFailure};
 use crate::spec::Command;
 
 use crate::seccomp;
 use crate::sys::{self, security as kernel};
 
 /// Switches to the container's user, capabilities and working directory.
-pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), Failed> {
+pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), StartFailure> {
     let ContainerUser { uid, gid, groups, is_dynamic: _ } = &container.user;
-    let mut bounding = numbers(&container.capabilities)?;
-    if container.privileged == Privileged::Yes {
+    let mut bounding = capability_numbers(&container.capabilities)?;
+    if container.privileged == PrivilegeMode::Privileged {
         // Root may itself lack capabilities, in a container or under a restricted unit.
-        let available = kernel::permitted().map_err(Failed::step("read capabilities"))?;
+        let available =
+            kernel::permitted_capabilities().map_err(StartFailure::in_container_step("read capabilities"))?;
         bounding.retain(|number| available >> number & 1 == 1);
     }
-    let ambient = if *uid == 0 { BTreeSet::new() } else { numbers(&container.ambient)? };
+    let ambient = if *uid == 0 { BTreeSet::new() } else { capability_numbers(&container.ambient_capabilities)? };
     // Installing a filter without `no_new_privs` needs `CAP_SYS_ADMIN`. The bounding set removes it at exec.
     let filter_needs_sys_admin = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
-    let for_filter = if filter_needs_sys_admin { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
+    let filter_capabilities = if filter_needs_sys_admin { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
     for number in (0..CAPABILITIES.len() as u32).filter(|number| !bounding.contains(number)) {
         kernel::drop_from_bounding(number)
-            .map_err(Failed::step(format_args!("drop {}", CAPABILITIES[number as usize])))?;
+            .map_err(StartFailure::in_container_step(format_args!("drop {}", CAPABILITIES[number as usize])))?;
     }
     if filter_needs_sys_admin || !ambient.is_empty() {
-        kernel::keep_capabilities().map_err(Failed::step("keep capabilities"))?;
+        kernel::keep_capabilities().map_err(StartFailure::in_container_step("keep capabilities"))?;
     }
     sys::set_user(*uid, *gid, groups)
-        .map_err(|error| Failed::system(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
-    let bits = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |bits, number| bits | 1 << number);
-    let (permitted, inheritable) = if *uid == 0 { (bits(&bounding), 0) } else { (bits(&ambient), bits(&ambient)) };
-    kernel::set_capabilities(permitted | for_filter, inheritable).map_err(Failed::step("set capabilities"))?;
+        .map_err(|error| StartFailure::from_io(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
+    let to_mask = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |to_mask, number| to_mask | 1 << number);
+    let (permitted, inheritable) =
+        if *uid == 0 { (to_mask(&bounding), 0) } else { (to_mask(&ambient), to_mask(&ambient)) };
+    kernel::set_capabilities(permitted | filter_capabilities, inheritable)
+        .map_err(StartFailure::in_container_step("set capabilities"))?;
     for number in ambient {
-        kernel::raise_ambient(number).map_err(Failed::step(format_args!("keep {}", CAPABILITIES[number as usize])))?;
+        kernel::raise_ambient(number)
+            .map_err(StartFailure::in_container_step(format_args!("keep {}", CAPABILITIES[number as usize])))?;
     }
     // A /proc symlink can lead outside the root, where the working directory has no valid path.
     std::env::set_current_dir(&command.working_directory)
         .and_then(|()| std::env::current_dir())
-        .map_err(|error| Failed::path(Stage::WorkingDirectory, &error, &command.working_directory))?;
+        .map_err(|error| StartFailure::from_io_at_path(Stage::WorkingDirectory, &error, &command.working_directory))?;
     sys::set_umask(command.umask);
     if container.new_privileges == NewPrivileges::Deny {
-        kernel::no_new_privileges().map_err(Failed::step("set no_new_privs"))?;
+        kernel::set_no_new_privs().map_err(StartFailure::in_container_step("set no_new_privs"))?;
     }
     Ok(())
 }
 
 /// Installs the container's seccomp filter. Only exec may follow, because a job's filter could make any other step fail
 /// or falsely succeed.
-pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
+pub fn install_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFailure> {
     let program = match &container.seccomp {
         Seccomp::Off => return Ok(()),
-        Seccomp::Default => default_program(&numbers(&container.capabilities)?)?,
+        Seccomp::Default => default_program(&capability_numbers(&container.capabilities)?)?,
         Seccomp::Program(instructions) => to_sock_filters(instructions),
     };
-    kernel::filter(&program).map_err(Failed::step("install the seccomp filter"))
+    kernel::install_seccomp_filter(&program).map_err(StartFailure::in_container_step("install the seccomp filter"))
 }
 
 /// Installs the default filter for the init of a filtered container, because a job's filter may block calls that init
 /// needs.
-pub fn restrict_init(container: &ContainerSpec) -> Result<(), Failed> {
+pub fn install_init_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFailure> {
     match container.seccomp {
         Seccomp::Off => Ok(()),
-        _ => kernel::filter(&default_program(&BTreeSet::new())?)
-            .map_err(Failed::step("install the seccomp filter of the init process")),
+        _ => kernel::install_seccomp_filter(&default_program(&BTreeSet::new())?)
+            .map_err(StartFailure::in_container_step("install the seccomp filter of the init process")),
     }
 }
 
-fn default_program(capabilities: &BTreeSet<u32>) -> Result<Vec<libc::sock_filter>, Failed> {
+fn default_program(capabilities: &BTreeSet<u32>) -> Result<Vec<libc::sock_filter>, StartFailure> {
     let compiled = seccomp::default_filter(capabilities).compile().map_err(std::io::Error::other);
-    Ok(to_sock_filters(&compiled.map_err(Failed::step("compile the default seccomp filter"))?))
+    Ok(to_sock_filters(&compiled.map_err(StartFailure::in_container_step("compile the default seccomp filter"))?))
 }
 
-fn to_sock_filters(instructions: &[Instruction]) -> Vec<libc::sock_filter> {
-    let convert = |&Instruction { code, yes, no, value }| libc::sock_filter { code, jt: yes, jf: no, k: value };
+fn to_sock_filters(instructions: &[BpfInstruction]) -> Vec<libc::sock_filter> {
+    let convert = |&BpfInstruction { code, jump_true, jump_false, value }| libc::sock_filter {
+        code,
+        jt: jump_true,
+        jf: jump_false,
+        k: value,
+    };
     instructions.iter().map(convert).collect()
 }
 
-fn numbers(names: &BTreeSet<String>) -> Result<BTreeSet<u32>, Failed> {
+fn capability_numbers(names: &BTreeSet<String>) -> Result<BTreeSet<u32>, StartFailure> {
     let number = |name: &String| {
-        capability_number(name).ok_or_else(|| Failed {
+        capability_number(name).ok_or_else(|| StartFailure {
             stage: Stage::Container,
             errno: libc::EINVAL,
-            what: format!("grant the unknown capability {name:?}"),
+            context: format!("grant the unknown capability {name:?}"),
         })
     };
     names.iter().map(number).collect()

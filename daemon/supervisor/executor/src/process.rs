@@ -16,19 +16,19 @@ pub fn start_ticks(pid: i32) -> io::Result<u64> {
 
 /// Returns whether the process with this ID and start time is running. A zombie is not.
 pub fn is_running(pid: i32, start_ticks: u64) -> bool {
-    stat(pid).is_ok_and(|stat| stat.start_ticks == start_ticks && stat.runs())
+    stat(pid).is_ok_and(|stat| stat.start_ticks == start_ticks && stat.is_running())
 }
 
 /// Like [`is_running`], but returns true if the state cannot be read, for example with too many open files.
-pub fn may_run(pid: i32, start_ticks: u64) -> bool {
+pub fn may_be_running(pid: i32, start_ticks: u64) -> bool {
     match stat(pid) {
-        Ok(stat) => stat.start_ticks == start_ticks && stat.runs(),
+        Ok(stat) => stat.start_ticks == start_ticks && stat.is_running(),
         Err(error) => error.raw_os_error().is_some_and(|code| !matches!(code, libc::ENOENT | libc::ESRCH)),
     }
 }
 
 /// Lists this process's direct children. The task's orphans are reparented here, one generation at a time.
-pub fn own_children() -> Vec<i32> {
+pub fn child_pids() -> Vec<i32> {
     let own_pid = std::process::id();
     if let Ok(text) = fs::read_to_string(format!("/proc/self/task/{own_pid}/children")) {
         return text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 1).collect();
@@ -62,7 +62,7 @@ impl Stat {
         Some(Self { state, threads, start_ticks })
     }
 
-    fn runs(&self) -> bool {
+    fn is_running(&self) -> bool {
         // Another thread of a killed process may still be blocked in the kernel, for example on a disk write.
         self.threads > 1 || !matches!(self.state, 'Z' | 'X')
     }
@@ -78,27 +78,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_runs_until_it_waits_to_be_reaped() {
+    fn a_zombie_is_not_running() {
         let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
         let pid = child.id() as i32;
         let ticks = start_ticks(pid).unwrap();
         assert!(is_running(pid, ticks) && !is_running(pid, ticks + 1));
-        assert!(may_run(pid, ticks) && !may_run(pid, ticks + 1));
+        assert!(may_be_running(pid, ticks) && !may_be_running(pid, ticks + 1));
         drop(child.stdin.take());
         while is_running(pid, ticks) {
             std::thread::yield_now();
         }
         assert_eq!(start_ticks(pid).unwrap(), ticks, "the zombie still has its start time");
         child.wait().unwrap();
-        assert!(start_ticks(pid).is_err() && !may_run(pid, ticks));
+        assert!(start_ticks(pid).is_err() && !may_be_running(pid, ticks));
     }
 
     #[test]
-    fn a_process_runs_as_long_as_any_of_its_threads() {
-        for (state, threads, runs) in [('D', 1, true), ('Z', 1, false), ('Z', 2, true), ('X', 0, false)] {
+    fn a_process_is_running_while_any_thread_is() {
+        for (state, threads, expected_running) in [('D', 1, true), ('Z', 1, false), ('Z', 2, true), ('X', 0, false)] {
             let text = format!("7 (a) b) {state} 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 99 0");
             let stat = Stat::parse(&text).unwrap();
-            assert_eq!((stat.runs(), stat.start_ticks), (runs, 99), "{text}");
+            assert_eq!((stat.is_running(), stat.start_ticks), (expected_running, 99), "{text}");
         }
     }
 }

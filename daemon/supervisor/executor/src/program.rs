@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::container::ContainerSpec;
 use crate::privileges;
 use crate::process::kill;
-use crate::report::{Failed, Stage};
+use crate::report::{Stage, StartFailure};
 use crate::rlimit;
 use crate::spec::{Command, Credentials};
 use crate::sys::{self, security};
@@ -19,65 +19,65 @@ use crate::sys::{self, security};
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Applies the limits that may need root.
-pub fn limit(command: &Command) -> Result<(), Failed> {
+pub fn apply_limits(command: &Command) -> Result<(), StartFailure> {
     // Raising the score is always allowed. Lowering it needs a capability, and a failure is harmless.
     drop(set_oom_score(command.oom_score_adj));
     if let Some(path) = &command.network {
-        let joined = File::open(path).and_then(|file| security::join(file, libc::CLONE_NEWNET));
-        joined.map_err(|error| Failed::path(Stage::Network, &error, path))?;
+        let result = File::open(path).and_then(|file| security::join_namespaces(file, libc::CLONE_NEWNET));
+        result.map_err(|error| StartFailure::from_io_at_path(Stage::Network, &error, path))?;
     }
     if command.nice != 0 {
         rlimit::set_nice(command.nice)?;
     }
-    for (number, soft, hard) in &command.rlimits {
-        rlimit::set(*number, *soft, *hard)?;
+    for (resource, soft, hard) in &command.rlimits {
+        rlimit::set(*resource, *soft, *hard)?;
     }
     Ok(())
 }
 
 /// Switches to the command's user and working directory.
-pub fn switch_user(command: &Command) -> Result<(), Failed> {
+pub fn switch_user(command: &Command) -> Result<(), StartFailure> {
     if let Some(Credentials { uid, gid, groups }) = &command.user {
         sys::set_user(*uid, *gid, groups)
-            .map_err(|error| Failed::system(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
+            .map_err(|error| StartFailure::from_io(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
     }
     std::env::set_current_dir(&command.working_directory)
-        .map_err(|error| Failed::path(Stage::WorkingDirectory, &error, &command.working_directory))?;
+        .map_err(|error| StartFailure::from_io_at_path(Stage::WorkingDirectory, &error, &command.working_directory))?;
     sys::set_umask(command.umask);
     Ok(())
 }
 
 /// Executes the program and returns only on an error. A container's program is looked up here, after the root is in
 /// place.
-pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> Failed {
-    let strings = |list: &[OsString]| -> Result<Vec<CString>, Failed> {
+pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> StartFailure {
+    let c_strings = |list: &[OsString]| -> Result<Vec<CString>, StartFailure> {
         list.iter().map(|string| c_string(string.as_bytes().to_vec())).collect()
     };
     let prepared = (|| {
         let file = match container {
-            Some(container) => find(command, container)?,
+            Some(container) => resolve_program(command, container)?,
             None => command.program.clone(),
         };
         let program = c_string(file.as_os_str().as_bytes().to_vec())?;
-        Ok((file, program, strings(&command.argv)?, strings(&command.env)?))
+        Ok((file, program, c_strings(&command.argv)?, c_strings(&command.env)?))
     })();
     match prepared {
-        Err(failed) => failed,
+        Err(failure) => failure,
         Ok((file, program, argv, env)) => {
             sys::reset_signals();
-            if let Err(failed) = container.map_or(Ok(()), privileges::restrict) {
-                return failed;
+            if let Err(failure) = container.map_or(Ok(()), privileges::install_seccomp_filter) {
+                return failure;
             }
             let error = sys::execute(&program, &argv, &env);
-            Failed::path(Stage::Exec, &error, file)
+            StartFailure::from_io_at_path(Stage::Exec, &error, file)
         }
     }
 }
 
 /// Resolves a program name inside a container.
-fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed> {
+fn resolve_program(command: &Command, container: &ContainerSpec) -> Result<PathBuf, StartFailure> {
     let name = &command.program;
-    let no_program = |errno, what: String| Failed { stage: Stage::Program, errno, what };
+    let program_error = |errno, detail: String| StartFailure { stage: Stage::Program, errno, context: detail };
     let has_slash = name.as_os_str().as_bytes().contains(&b'/');
     let variable = command.env.iter().find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
     let path = variable.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH.as_bytes());
@@ -85,7 +85,7 @@ fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed>
     if name.is_absolute() {
         candidates.push(name.clone());
     } else {
-        candidates.extend(container.search.iter().map(|directory| directory.join(name)));
+        candidates.extend(container.search_dirs.iter().map(|directory| directory.join(name)));
         if has_slash {
             candidates.push(command.working_directory.join(name));
         } else {
@@ -93,36 +93,36 @@ fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed>
             candidates.extend(directories.map(|directory| Path::new(OsStr::from_bytes(directory)).join(name)));
         }
     }
-    let mut unusable = None;
+    let mut first_error = None;
     for candidate in candidates {
         match fs::metadata(&candidate) {
-            Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => return Ok(candidate),
-            Ok(found) => {
-                let why = if found.is_dir() { "it is a directory" } else { "it has no execute permission" };
-                let text = format!("{} is not executable: {why}", candidate.display());
-                unusable = unusable.or(Some(no_program(libc::EACCES, text)));
+            Ok(metadata) if metadata.is_file() && metadata.mode() & 0o111 != 0 => return Ok(candidate),
+            Ok(metadata) => {
+                let reason = if metadata.is_dir() { "it is a directory" } else { "it has no execute permission" };
+                let message = format!("{} is not executable: {reason}", candidate.display());
+                first_error = first_error.or(Some(program_error(libc::EACCES, message)));
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                let text = format!("{} is not executable by the task's user", candidate.display());
-                unusable = unusable.or(Some(no_program(libc::EACCES, text)));
+                let message = format!("{} is not executable by the task's user", candidate.display());
+                first_error = first_error.or(Some(program_error(libc::EACCES, message)));
             }
             Err(_) => {}
         }
     }
-    let text = if has_slash {
+    let message = if has_slash {
         format!("command {:?} not found inside the task's root", name.display().to_string())
     } else {
         let (name, path) = (name.display().to_string(), String::from_utf8_lossy(path));
         format!("command {name:?} not found inside the task's root; searched PATH={path}")
     };
-    Err(unusable.unwrap_or_else(|| no_program(libc::ENOENT, text)))
+    Err(first_error.unwrap_or_else(|| program_error(libc::ENOENT, message)))
 }
 
-fn c_string(bytes: Vec<u8>) -> Result<CString, Failed> {
-    CString::new(bytes).map_err(|_| Failed {
+fn c_string(bytes: Vec<u8>) -> Result<CString, StartFailure> {
+    CString::new(bytes).map_err(|_| StartFailure {
         stage: Stage::Spec,
         errno: libc::EINVAL,
-        what: "the command or its environment contains a NUL byte".to_owned(),
+        context: "the command or its environment contains a NUL byte".to_owned(),
     })
 }
 
@@ -143,9 +143,9 @@ pub enum SignalTarget {
 /// Forwards signals to a child until it exits, and reaps its orphans. All signals must be blocked.
 pub fn forward_signals_until_exit(child: i32, target: SignalTarget) -> i32 {
     loop {
-        while let sys::Children::Ended(ended) = sys::reap() {
-            if ended.pid == child {
-                return if ended.signal > 0 { 128 + ended.signal } else { ended.exit_code };
+        while let sys::WaitOutcome::Exited(reaped) = sys::reap() {
+            if reaped.pid == child {
+                return if reaped.signal > 0 { 128 + reaped.signal } else { reaped.exit_code };
             }
         }
         match sys::wait_for_signal() {

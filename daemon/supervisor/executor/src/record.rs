@@ -58,7 +58,10 @@ impl Record {
 
     /// Adds one value of any bytes.
     pub fn push_bytes(&mut self, key: &str, value: &[u8]) {
-        debug_assert!(!key.is_empty() && !key.contains([' ', '\n', '\\']), "a key must be non-empty and contain no space, newline or backslash");
+        debug_assert!(
+            !key.is_empty() && !key.contains([' ', '\n', '\\']),
+            "a key must be non-empty and contain no space, newline or backslash"
+        );
         self.0.push((key.to_owned(), value.to_vec()));
     }
 
@@ -70,23 +73,23 @@ impl Record {
     }
 
     /// The first value of a key.
-    pub fn bytes(&self, key: &str) -> Option<&[u8]> {
+    pub fn get_bytes(&self, key: &str) -> Option<&[u8]> {
         self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_slice())
     }
 
     /// Every value of a key, in order.
-    pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a [u8]> {
+    pub fn get_all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a [u8]> {
         self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_slice())
     }
 
     /// The first value as text; lossy where it is not UTF-8.
-    pub fn text(&self, key: &str) -> Option<String> {
-        self.bytes(key).map(|value| String::from_utf8_lossy(value).into_owned())
+    pub fn get_text(&self, key: &str) -> Option<String> {
+        self.get_bytes(key).map(|value| String::from_utf8_lossy(value).into_owned())
     }
 
     /// The first value, parsed; absent is `None`, unparsable an error.
     pub fn get<T: FromStr>(&self, key: &'static str) -> Result<Option<T>, RecordError> {
-        let Some(text) = self.text(key) else { return Ok(None) };
+        let Some(text) = self.get_text(key) else { return Ok(None) };
         text.parse().map(Some).map_err(|_| RecordError::Invalid(key, text))
     }
 
@@ -97,7 +100,7 @@ impl Record {
 
     /// Returns the record's kind.
     pub fn kind(&self) -> String {
-        self.text("kind").unwrap_or_default()
+        self.get_text("kind").unwrap_or_default()
     }
 
     /// Rejects a record whose version is newer than this build's.
@@ -157,7 +160,7 @@ impl Record {
     }
 
     /// Encodes the record for a socket, with a 4-byte little-endian length prefix.
-    pub fn frame(&self) -> Vec<u8> {
+    pub fn encode_frame(&self) -> Vec<u8> {
         let body = self.encode();
         let mut out = Vec::with_capacity(body.len() + 4);
         out.extend_from_slice(&(body.len() as u32).to_le_bytes());
@@ -166,20 +169,20 @@ impl Record {
     }
 
     /// Writes the record's frame.
-    pub fn send(&self, mut to: impl Write) -> io::Result<()> {
-        to.write_all(&self.frame())
+    pub fn send(&self, mut writer: impl Write) -> io::Result<()> {
+        writer.write_all(&self.encode_frame())
     }
 
     /// Reads one frame, blocking; end of file before it is an error of kind `UnexpectedEof`.
-    pub fn receive(mut from: impl Read) -> io::Result<Self> {
+    pub fn receive(mut reader: impl Read) -> io::Result<Self> {
         let mut length = [0; 4];
-        from.read_exact(&mut length)?;
+        reader.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length) as usize;
         if length > MAX_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, RecordError::Malformed));
         }
         let mut body = vec![0; length];
-        from.read_exact(&mut body)?;
+        reader.read_exact(&mut body)?;
         Self::decode(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
@@ -207,14 +210,14 @@ mod tests {
         record.push("pid", 17);
         record.push_bytes("env", b"A=line\nline\\n\xff ");
         record.push("env", "");
-        let back = Record::decode(&record.encode()).unwrap();
-        assert!(back == record);
-        assert_eq!(back.require::<u32>("pid"), Ok(17));
-        assert_eq!(back.all("env").count(), 2);
+        let decoded = Record::decode(&record.encode()).unwrap();
+        assert!(decoded == record);
+        assert_eq!(decoded.require::<u32>("pid"), Ok(17));
+        assert_eq!(decoded.get_all("env").count(), 2);
     }
 
     #[test]
-    fn a_torn_or_foreign_record_is_an_error_and_no_panic() {
+    fn rejects_malformed_records_and_newer_versions() {
         for bytes in [&b"version 1\npi"[..], b"\n", b" x\n", b"a\\\n", b"a \\q\n", b"novalue\n"] {
             assert_eq!(Record::decode(bytes).err(), Some(RecordError::Malformed), "{bytes:?}");
         }
@@ -223,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_a_record_that_encodes_the_same_or_an_error() {
+    fn arbitrary_bytes_round_trip_or_fail_without_panicking() {
         let mut seed = 7_u64;
         for _ in 0..20_000 {
             let mut bytes = Vec::new();
@@ -240,8 +243,8 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_taken_whole_from_a_growing_buffer() {
-        let frame = Record::new("stop").frame();
+    fn take_frame_returns_only_complete_frames() {
+        let frame = Record::new("stop").encode_frame();
         let mut buffer = Vec::new();
         for byte in &frame[..frame.len() - 1] {
             buffer.push(*byte);

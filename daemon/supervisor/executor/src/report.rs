@@ -9,7 +9,7 @@ use crate::spec::Cgroup;
 
 /// The `started` record, which is also the content of the state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Started {
+pub struct StartReport {
     /// The task's process id.
     pub pid: i32,
     /// The process's start time in clock ticks since boot, which detects PID reuse.
@@ -19,7 +19,7 @@ pub struct Started {
     /// The executor's process id.
     pub executor_pid: i32,
     /// When the executor started, in clock ticks since boot.
-    pub executor_ticks: u64,
+    pub executor_start_ticks: u64,
     /// The boot ID for which these process IDs are valid.
     pub boot_id: String,
     /// The task's cgroups, without settings.
@@ -81,18 +81,18 @@ const STAGES: [(Stage, &str); 15] = [
 
 /// The `failed` record: a task or exec session did not start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failed {
+pub struct StartFailure {
     /// The step that failed.
     pub stage: Stage,
     /// The errno, or 0 if there is none.
     pub errno: i32,
     /// The affected path, or a description.
-    pub what: String,
+    pub context: String,
 }
 
 /// The `exited` record, which is also the content of the exit file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Exited {
+pub struct ExitReport {
     /// The exit code; 0 if a signal terminated it.
     pub exit_code: i32,
     /// The signal that terminated it, or 0.
@@ -115,16 +115,16 @@ pub struct Exited {
     pub error: Option<String>,
 }
 
-impl Started {
+impl StartReport {
     /// The record of kind `started`.
     pub fn to_record(&self) -> Record {
-        let Self { pid, start_ticks, started_at, executor_pid, executor_ticks, boot_id, cgroups } = self;
+        let Self { pid, start_ticks, started_at, executor_pid, executor_start_ticks, boot_id, cgroups } = self;
         let mut record = Record::new("started");
         record.push("pid", pid);
         record.push("start_ticks", start_ticks);
         record.push("started_at", started_at);
         record.push("executor_pid", executor_pid);
-        record.push("executor_ticks", executor_ticks);
+        record.push("executor_ticks", executor_start_ticks);
         record.push("boot_id", boot_id);
         for Cgroup { directory, owner, settings: _ } in cgroups {
             Cgroup { directory: directory.clone(), owner: *owner, settings: Vec::new() }.push_to(&mut record);
@@ -140,59 +140,59 @@ impl Started {
             start_ticks: record.require("start_ticks")?,
             started_at: record.require("started_at")?,
             executor_pid: record.require("executor_pid")?,
-            executor_ticks: record.require("executor_ticks")?,
+            executor_start_ticks: record.require("executor_ticks")?,
             boot_id: record.require("boot_id")?,
-            cgroups: Cgroup::all_from(record)?,
+            cgroups: Cgroup::list_from_record(record)?,
         })
     }
 }
 
-impl Failed {
+impl StartFailure {
     /// Creates a failure from an I/O error.
-    pub fn system(stage: Stage, error: &std::io::Error, what: impl ToString) -> Self {
-        Self { stage, errno: error.raw_os_error().unwrap_or(0), what: what.to_string() }
+    pub fn from_io(stage: Stage, error: &std::io::Error, context: impl ToString) -> Self {
+        Self { stage, errno: error.raw_os_error().unwrap_or(0), context: context.to_string() }
     }
 
     /// Converts the error of a step in setting up a container; the argument completes the message "cannot …".
-    pub fn step(what: impl ToString) -> impl FnOnce(std::io::Error) -> Self {
-        let what = what.to_string();
-        move |error| Self::system(Stage::Container, &error, what)
+    pub fn in_container_step(action: impl ToString) -> impl FnOnce(std::io::Error) -> Self {
+        let action = action.to_string();
+        move |error| Self::from_io(Stage::Container, &error, action)
     }
 
     /// Creates a failure without an errno.
-    pub fn message(stage: Stage, what: impl ToString) -> Self {
-        Self { stage, errno: 0, what: what.to_string() }
+    pub fn from_message(stage: Stage, text: impl ToString) -> Self {
+        Self { stage, errno: 0, context: text.to_string() }
     }
 
     /// Creates a failure from an I/O error on a path.
-    pub fn path(stage: Stage, error: &std::io::Error, path: impl Into<PathBuf>) -> Self {
-        Self::system(stage, error, path.into().display())
+    pub fn from_io_at_path(stage: Stage, error: &std::io::Error, path: impl Into<PathBuf>) -> Self {
+        Self::from_io(stage, error, path.into().display())
     }
 
     /// The record of kind `failed`.
     pub fn to_record(&self) -> Record {
-        let Self { stage, errno, what } = self;
+        let Self { stage, errno, context } = self;
         let mut record = Record::new("failed");
-        let stage = STAGES.iter().find(|(known, _)| known == stage).map_or("spec", |(_, word)| word);
+        let stage = STAGES.iter().find(|(candidate, _)| candidate == stage).map_or("spec", |(_, name)| name);
         record.push("stage", stage);
         record.push("errno", errno);
-        record.push("what", what);
+        record.push("what", context);
         record
     }
 
     /// Reads a record of kind `failed`.
     pub fn from_record(record: &Record) -> Result<Self, RecordError> {
-        let word: String = record.require("stage")?;
-        let stage = STAGES.iter().find(|(_, known)| *known == word).map(|(stage, _)| *stage);
+        let name: String = record.require("stage")?;
+        let stage = STAGES.iter().find(|(_, candidate)| *candidate == name).map(|(stage, _)| *stage);
         Ok(Self {
-            stage: stage.ok_or(RecordError::Invalid("stage", word))?,
+            stage: stage.ok_or(RecordError::Invalid("stage", name))?,
             errno: record.get("errno")?.unwrap_or(0),
-            what: record.text("what").unwrap_or_default(),
+            context: record.get_text("what").unwrap_or_default(),
         })
     }
 }
 
-impl Exited {
+impl ExitReport {
     /// The record of kind `exited`.
     pub fn to_record(&self) -> Record {
         let Self {
@@ -234,7 +234,7 @@ impl Exited {
             log_bytes_lost: record.get("log_bytes_lost")?.unwrap_or(0),
             log_lines_lost: record.get("log_lines_lost")?.unwrap_or(0),
             timed_out: record.get("timed_out")?.unwrap_or(false),
-            error: record.text("error"),
+            error: record.get_text("error"),
         })
     }
 }
@@ -246,7 +246,7 @@ pub const STUCK_PROCESSES: &str = "remains";
 pub const PIDS_EXHAUSTED: &str = "crowded";
 
 /// Builds the `lost` notification with the total output lost since the task started.
-pub fn loss_record(loss: Loss) -> Record {
+pub fn loss_to_record(loss: Loss) -> Record {
     let Loss { lines, bytes } = loss;
     let mut record = Record::new("lost");
     record.push("lines", lines);
@@ -255,49 +255,49 @@ pub fn loss_record(loss: Loss) -> Record {
 }
 
 /// Reads a record of kind `lost`.
-pub fn loss_of(record: &Record) -> Result<Loss, RecordError> {
+pub fn loss_from_record(record: &Record) -> Result<Loss, RecordError> {
     Ok(Loss { lines: record.require("lines")?, bytes: record.require("bytes")? })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::Owner;
+    use crate::spec::CgroupOwner;
 
     #[test]
     fn reports_round_trip() {
-        let cgroup = Cgroup { directory: "/c".into(), owner: Owner::Others, settings: vec![] };
-        let started = Started {
+        let cgroup = Cgroup { directory: "/c".into(), owner: CgroupOwner::Shared, settings: vec![] };
+        let started = StartReport {
             pid: 3,
             start_ticks: 4,
             started_at: 5,
             executor_pid: 6,
-            executor_ticks: 7,
+            executor_start_ticks: 7,
             boot_id: "boot".into(),
             cgroups: vec![cgroup],
         };
-        assert_eq!(Started::from_record(&started.to_record()), Ok(started));
+        assert_eq!(StartReport::from_record(&started.to_record()), Ok(started));
         for (stage, _) in STAGES {
-            let failed = Failed { stage, errno: 2, what: "/x\ny".into() };
-            assert_eq!(Failed::from_record(&failed.to_record()), Ok(failed));
+            let failure = StartFailure { stage, errno: 2, context: "/x\ny".into() };
+            assert_eq!(StartFailure::from_record(&failure.to_record()), Ok(failure));
         }
         let loss = Loss { lines: 3, bytes: 50 };
-        assert_eq!(loss_of(&loss_record(loss)), Ok(loss));
-        let exited = Exited {
+        assert_eq!(loss_from_record(&loss_to_record(loss)), Ok(loss));
+        let exited = ExitReport {
             exit_code: 1,
             signal: 9,
             log_lines_lost: 3,
             timed_out: true,
             error: Some("e".into()),
-            ..Exited::default()
+            ..ExitReport::default()
         };
-        assert_eq!(Exited::from_record(&exited.to_record()), Ok(exited));
+        assert_eq!(ExitReport::from_record(&exited.to_record()), Ok(exited));
     }
 
     #[test]
-    fn a_report_of_a_later_release_with_more_keys_is_read() {
-        let mut record = Exited { exit_code: 7, ..Exited::default() }.to_record();
+    fn ignores_unknown_keys_from_a_later_release() {
+        let mut record = ExitReport { exit_code: 7, ..ExitReport::default() }.to_record();
         record.push("invented_later", "x");
-        assert_eq!(Exited::from_record(&record).map(|exited| exited.exit_code), Ok(7));
+        assert_eq!(ExitReport::from_record(&record).map(|exited| exited.exit_code), Ok(7));
     }
 }

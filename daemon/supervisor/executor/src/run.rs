@@ -9,18 +9,20 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use nomadd_executor::cgroup::{self, Found};
-use nomadd_executor::dynamic_user::{self, Reserved};
+use nomadd_executor::cgroup::{self, KillOutcome};
+use nomadd_executor::dynamic_user::{self, Reservation};
 use nomadd_executor::logs::{Loss, Writer};
-use nomadd_executor::process::{kill, own_children, start_ticks};
+use nomadd_executor::process::{child_pids, kill, start_ticks};
 use nomadd_executor::record::Record;
-use nomadd_executor::report::{Exited, Failed, PIDS_EXHAUSTED, STUCK_PROCESSES, Stage, Started, loss_record};
+use nomadd_executor::report::{
+    ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, Stage, StartFailure, StartReport, loss_to_record,
+};
 use nomadd_executor::spec::{CgroupCreator, TaskSpec};
 use nomadd_executor::{EXIT_FILE, STATE_FILE, program, sys};
 
 use crate::control::{Connection, Request, StateDirectory};
 use crate::journal::Journal;
-use crate::output::{Flow, Output, PIPE_BYTES};
+use crate::output::{Output, PIPE_BYTES, ReadState};
 use crate::{launch, streams, unit};
 
 /// Protects the executor from the OOM killer, because it must report on the task that probably caused the shortage.
@@ -29,7 +31,7 @@ const OOM_SCORE: i32 = -900;
 const KILL_WAIT: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between attempts to write a loss marker to a full disk.
-const MARK_INTERVAL: Duration = Duration::from_secs(1);
+const LOSS_MARKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between the first and second report of lost output.
 const FIRST_LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The size of one pipe read, in bytes.
@@ -44,11 +46,11 @@ struct Executor {
     connections: Vec<Connection>,
     outputs: Vec<Output>,
     /// The identity of this run's cgroups.
-    cgroup_identity: cgroup::Identity,
+    cgroup_identity: cgroup::CgroupIdentity,
     /// The write end of the task's standard input.
-    input: Option<OwnedFd>,
+    stdin: Option<OwnedFd>,
     journal: Option<Journal>,
-    started: Started,
+    start_report: StartReport,
     /// The deadline at which a stop escalates to SIGKILL.
     kill_at: Option<Instant>,
     /// Whether a stop has escalated.
@@ -58,92 +60,92 @@ struct Executor {
     /// The OOM kill count when the stop started. Those kills did not terminate the task.
     oom_kills_before_stop: u64,
     /// The main process's exit status, and when it was reaped.
-    ended: Option<(sys::Reaped, Instant)>,
+    main_exit: Option<(sys::ChildExit, Instant)>,
     /// The lost output of streams that have closed.
-    lost: Loss,
+    closed_streams_loss: Loss,
     /// The `pids.events` file, polled until a hit limit has been reported.
     pids_events: Option<std::fs::File>,
     /// The last reported loss, the time of that report, and the delay until the next one.
     reported_loss: Option<(Loss, Instant, Duration)>,
     /// The task's dynamic user.
-    user: Option<Reserved>,
+    user: Option<Reservation>,
 }
 
 /// Runs the task until it exits.
 pub fn run(spec: TaskSpec, control: UnixStream) -> ExitCode {
-    sys::set_session();
+    sys::start_session();
     sys::set_umask(0o022);
     drop(program::set_oom_score(OOM_SCORE));
     sys::become_subreaper();
     let executor = match Executor::start(spec, &control) {
         Ok(executor) => executor,
-        Err(failed) => {
-            drop(failed.to_record().send(&control));
+        Err(failure) => {
+            drop(failure.to_record().send(&control));
             return ExitCode::from(1);
         }
     };
-    executor.run_to_end()
+    executor.run_until_exit()
 }
 
 impl Executor {
-    fn start(mut spec: TaskSpec, control: &UnixStream) -> Result<Self, Failed> {
-        let existing = if spec.cgroup_creator == CgroupCreator::Daemon { spec.cgroups.len() } else { 0 };
-        unit::resolve(&mut spec)?;
-        let signals = sys::signal_descriptor().map_err(|error| Failed::system(Stage::Fork, &error, "signalfd"))?;
-        let lost = |error| Failed::system(Stage::State, &error, "control connection");
-        let mut connection = control.try_clone().and_then(Connection::new).map_err(lost)?;
+    fn start(mut spec: TaskSpec, control: &UnixStream) -> Result<Self, StartFailure> {
+        let precreated_count = if spec.cgroup_creator == CgroupCreator::Agent { spec.cgroups.len() } else { 0 };
+        unit::resolve_cgroups(&mut spec)?;
+        let signals = sys::open_signalfd().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "signalfd"))?;
+        let connection_error = |error| StartFailure::from_io(Stage::State, &error, "control connection");
+        let mut connection = control.try_clone().and_then(Connection::new).map_err(connection_error)?;
         // The agent may have died since sending the specification, and another run may own the directory by now.
-        connection.receive().map_err(lost)?;
+        connection.receive().map_err(connection_error)?;
         let state = StateDirectory::open(&spec.state_directory)
-            .map_err(|error| Failed::path(Stage::State, &error, &spec.state_directory))?;
+            .map_err(|error| StartFailure::from_io_at_path(Stage::State, &error, &spec.state_directory))?;
         // Checking again after the socket exists ensures that the next agent either finds the socket or no task starts.
         if let Err(error) = connection.receive() {
             state.close();
-            return Err(lost(error));
+            return Err(connection_error(error));
         }
         let user = reserve_user(&spec)?;
-        let streams::Opened { outputs, task_ends, held_open } = streams::open(&mut spec)?;
+        let streams::StdioEnds { outputs, task_ends, held_open } = streams::open(&mut spec)?;
         // The unit's cgroups were inserted at the front.
-        let created = cgroup::create(&spec.cgroups[..spec.cgroups.len() - existing]);
-        let pid = match created.and_then(|()| launch::start(&spec, task_ends)) {
+        let create_result = cgroup::create(&spec.cgroups[..spec.cgroups.len() - precreated_count]);
+        let pid = match create_result.and_then(|()| launch::start(&spec, task_ends)) {
             Ok(pid) => pid,
-            Err(failed) => {
+            Err(failure) => {
                 cgroup::remove(&spec.cgroups);
                 state.close();
-                return Err(failed);
+                return Err(failure);
             }
         };
-        let cgroup_identity = cgroup::Identity::capture(&spec.cgroups);
+        let cgroup_identity = cgroup::CgroupIdentity::capture(&spec.cgroups);
         let executor_pid = std::process::id() as i32;
-        let started = Started {
+        let start_report = StartReport {
             pid,
             start_ticks: start_ticks(pid).unwrap_or(0),
-            started_at: now(),
+            started_at: unix_time_nanos(),
             executor_pid,
-            executor_ticks: start_ticks(executor_pid).unwrap_or(0),
+            executor_start_ticks: start_ticks(executor_pid).unwrap_or(0),
             boot_id: spec.boot_id.clone(),
             cgroups: spec.cgroups.clone(),
         };
-        let record = started.to_record();
-        let journal = spec.journal.as_ref().filter(|_| spec.logs.is_some()).and_then(Journal::open);
+        let record = start_report.to_record();
+        let journal = spec.journal.as_ref().filter(|_| spec.logs.is_some()).and_then(Journal::try_connect);
         let mut executor = Self {
             spec,
             state,
             signals,
             connections: vec![connection],
             outputs,
-            input: held_open,
+            stdin: held_open,
             cgroup_identity,
             journal,
             kill_at: None,
             timed_out: false,
             interrupted: false,
             oom_kills_before_stop: 0,
-            ended: None,
-            lost: Loss::default(),
-            pids_events: cgroup::pids_events(&started.cgroups),
+            main_exit: None,
+            closed_streams_loss: Loss::default(),
+            pids_events: cgroup::pids_events(&start_report.cgroups),
             reported_loss: None,
-            started,
+            start_report,
             user,
         };
         if let Err(error) = executor.state.write(STATE_FILE, &record) {
@@ -151,55 +153,59 @@ impl Executor {
             executor.kill();
             cgroup::remove(&executor.spec.cgroups);
             executor.state.close();
-            return Err(Failed::path(Stage::State, &error, executor.spec.state_directory.join(STATE_FILE)));
+            return Err(StartFailure::from_io_at_path(
+                Stage::State,
+                &error,
+                executor.spec.state_directory.join(STATE_FILE),
+            ));
         }
         executor.broadcast(&record);
         Ok(executor)
     }
 
-    fn run_to_end(mut self) -> ExitCode {
+    fn run_until_exit(mut self) -> ExitCode {
         let mut buffer = vec![0; BUFFER_BYTES];
-        let (mut poll_interval, mut wait_limit) = (Duration::from_millis(1), KILL_WAIT);
+        let (mut poll_interval, mut next_warning_after) = (Duration::from_millis(1), KILL_WAIT);
         loop {
-            let timeout = match (&self.ended, self.kill_at) {
+            let timeout = match (&self.main_exit, self.kill_at) {
                 // Leftover processes are being killed. Poll at increasing intervals.
                 (Some(_), _) => Some(poll_interval),
-                (None, Some(at)) => Some(at.saturating_duration_since(Instant::now())),
+                (None, Some(deadline)) => Some(deadline.saturating_duration_since(Instant::now())),
                 (None, None) => None,
             };
             self.wait_and_serve(timeout, &mut buffer);
             // Reap first, so that a task that exited in time does not count as killed when the executor itself was
             // delayed.
             let children = self.reap();
-            if self.kill_at.is_some_and(|at| at <= Instant::now()) {
+            if self.kill_at.is_some_and(|deadline| deadline <= Instant::now()) {
                 self.kill_at = None;
-                self.timed_out = self.ended.is_none();
+                self.timed_out = self.main_exit.is_none();
                 self.kill();
             }
-            if let Some((_, since)) = &self.ended {
-                let since = *since;
-                let leftovers = self.kill_rest(children);
-                let all_gone = leftovers == Found::None;
+            if let Some((_, exited_at)) = &self.main_exit {
+                let exited_at = *exited_at;
+                let leftovers = self.kill_leftovers(children);
+                let all_exited = leftovers == KillOutcome::NoProcesses;
                 let mut reads = 0..MAX_DRAIN_READS;
-                while all_gone && reads.next().is_some() && self.pump_all(&mut buffer) == Flow::More {}
-                if all_gone && self.outputs.is_empty() {
+                while all_exited && reads.next().is_some() && self.pump_all(&mut buffer) == ReadState::Readable {}
+                if all_exited && self.outputs.is_empty() {
                     return self.finish(None);
                 }
                 // Do not wait for a pipe held open by a process that escaped both the cgroup and the process tree.
-                if all_gone && since.elapsed() > Duration::from_secs(2) {
+                if all_exited && exited_at.elapsed() > Duration::from_secs(2) {
                     return self.finish(None);
                 }
-                if leftovers == Found::Others && since.elapsed() > KILL_WAIT {
+                if leftovers == KillOutcome::PermissionDenied && exited_at.elapsed() > KILL_WAIT {
                     let leftovers = "the task left processes of another user, which the agent is not permitted to kill";
                     return self.finish(Some(leftovers.to_owned()));
                 }
                 // A process blocked in the kernel may resume writing when its disk responds, so the task must not
                 // restart before it is gone.
-                if since.elapsed() > wait_limit {
+                if exited_at.elapsed() > next_warning_after {
                     self.broadcast(&Record::new(STUCK_PROCESSES));
-                    wait_limit = since.elapsed() + WARNING_INTERVAL;
+                    next_warning_after = exited_at.elapsed() + WARNING_INTERVAL;
                 }
-                poll_interval = (poll_interval * 2).min(if wait_limit == KILL_WAIT {
+                poll_interval = (poll_interval * 2).min(if next_warning_after == KILL_WAIT {
                     Duration::from_millis(50)
                 } else {
                     Duration::from_secs(1)
@@ -211,20 +217,24 @@ impl Executor {
     /// Waits for the next events and handles them.
     fn wait_and_serve(&mut self, timeout: Option<Duration>, buffer: &mut [u8]) {
         // Retry the loss marker on a timer, because the task may never write again.
-        let is_unmarked = self.outputs.iter_mut().any(|output| output.unmarked().is_some());
+        let has_unmarked_loss = self.outputs.iter_mut().any(|output| output.log_with_unmarked_loss().is_some());
         let mut descriptors: Vec<BorrowedFd<'_>> = vec![self.signals.as_fd(), self.state.as_fd()];
         descriptors.extend(self.outputs.iter().map(AsFd::as_fd));
         descriptors.extend(self.connections.iter().map(AsFd::as_fd));
-        let blocked = self.journal.as_ref().and_then(Journal::blocked);
-        let wait_limit = blocked.map(|(_, wait_limit)| wait_limit);
-        let timeout = [timeout, wait_limit, is_unmarked.then_some(MARK_INTERVAL)].into_iter().flatten().min();
+        let journal_interest = self.journal.as_ref().and_then(Journal::poll_interest);
+        let journal_timeout = journal_interest.map(|(_, journal_timeout)| journal_timeout);
+        let timeout = [timeout, journal_timeout, has_unmarked_loss.then_some(LOSS_MARKER_RETRY_INTERVAL)]
+            .into_iter()
+            .flatten()
+            .min();
         let pids_events = self.pids_events.as_ref().map(AsFd::as_fd);
-        let Ok(ready) = sys::poll(&descriptors, pids_events, blocked.map(|(socket, _)| socket), timeout) else {
+        let Ok(ready) = sys::poll(&descriptors, pids_events, journal_interest.map(|(socket, _)| socket), timeout)
+        else {
             return;
         };
-        let (outputs, connections) = (self.outputs.len(), self.connections.len());
+        let (output_count, connection_count) = (self.outputs.len(), self.connections.len());
         // Also send when nothing is ready, to drop lines that have timed out.
-        if blocked.is_some()
+        if journal_interest.is_some()
             && let Some(journal) = &mut self.journal
         {
             journal.send();
@@ -233,63 +243,63 @@ impl Executor {
             while let Some(signal) = sys::next_signal(&mut self.signals) {
                 if signal == libc::SIGTERM {
                     // The host is shutting down, or an operator is stopping executors manually.
-                    self.interrupted |= self.ended.is_none() && self.kill_at.is_none();
+                    self.interrupted |= self.main_exit.is_none() && self.kill_at.is_none();
                     let timeout = Duration::from_millis(self.spec.kill_timeout_ms);
                     self.stop(self.spec.kill_signal, timeout);
                 }
             }
         }
-        if ready[2..2 + outputs].contains(&true) {
+        if ready[2..2 + output_count].contains(&true) {
             self.pump_all(buffer);
-        } else if is_unmarked {
-            self.outputs.iter_mut().filter_map(Output::unmarked).for_each(Writer::mark);
+        } else if has_unmarked_loss {
+            self.outputs.iter_mut().filter_map(Output::log_with_unmarked_loss).for_each(Writer::write_loss_marker);
         }
-        for index in (0..connections).rev().filter(|index| ready[2 + outputs + index]) {
+        for index in (0..connection_count).rev().filter(|index| ready[2 + output_count + index]) {
             match self.connections[index].receive() {
                 Ok(records) => {
                     for record in records {
-                        let response = self.answer(&record);
+                        let response = self.handle_request(&record);
                         drop(self.connections[index].send(&response));
                     }
                 }
                 Err(_) => drop(self.connections.remove(index)),
             }
         }
-        if ready.get(2 + outputs + connections) == Some(&true)
-            && let Some(refused) = self.pids_events.as_ref().map(cgroup::has_hit_limit)
-            && !matches!(refused, Ok(false))
+        if ready.get(2 + output_count + connection_count) == Some(&true)
+            && let Some(limit_hit) = self.pids_events.as_ref().map(cgroup::has_hit_limit)
+            && !matches!(limit_hit, Ok(false))
         {
             // The file of a removed cgroup would poll as ready forever.
             self.pids_events = None;
-            if refused.is_ok() {
+            if limit_hit.is_ok() {
                 self.broadcast(&Record::new(PIDS_EXHAUSTED));
             }
         }
         if ready[1] {
-            self.state.accept(&mut self.connections, &self.started.to_record());
+            self.state.accept(&mut self.connections, &self.start_report.to_record());
         }
     }
 
-    fn answer(&mut self, record: &Record) -> Record {
-        let error = |text: String| {
+    fn handle_request(&mut self, record: &Record) -> Record {
+        let error_response = |text: String| {
             let mut response = Record::new("error");
-            response.push("id", record.text("id").unwrap_or_default());
+            response.push("id", record.get_text("id").unwrap_or_default());
             response.push("message", text);
             response
         };
         let (id, request) = match Request::from_record(record) {
             Ok(request) => request,
-            Err(reason) => return error(reason.to_string()),
+            Err(reason) => return error_response(reason.to_string()),
         };
-        if self.ended.is_some() {
-            let mut response = error("the task has ended".to_owned());
+        if self.main_exit.is_some() {
+            let mut response = error_response("the task has ended".to_owned());
             response.push("ended", true);
             return response;
         }
         match request {
             Request::Signal(signal) => {
-                if let Err(reason) = kill(self.started.pid, signal) {
-                    return error(reason.to_string());
+                if let Err(reason) = kill(self.start_report.pid, signal) {
+                    return error_response(reason.to_string());
                 }
             }
             Request::Stop { signal, timeout_ms } => self.stop(signal, Duration::from_millis(timeout_ms)),
@@ -302,115 +312,119 @@ impl Executor {
 
     /// Starts a graceful stop. A second stop can only shorten the deadline.
     fn stop(&mut self, signal: i32, timeout: Duration) {
-        self.oom_kills_before_stop = cgroup::totals(&self.spec.cgroups).oom_kills;
+        self.oom_kills_before_stop = cgroup::read_totals(&self.spec.cgroups).oom_kills;
         if timeout.is_zero() {
             return self.kill();
         }
         // Signal only once: some programs, such as Redis, exit without saving on a second SIGINT.
         if self.kill_at.is_none() {
-            drop(kill(self.started.pid, signal));
+            drop(kill(self.start_report.pid, signal));
         }
-        let at = Instant::now() + timeout.min(Duration::from_secs(365 * 86_400));
-        self.kill_at = Some(self.kill_at.map_or(at, |earlier| earlier.min(at)));
+        let deadline = Instant::now() + timeout.min(Duration::from_secs(365 * 86_400));
+        self.kill_at = Some(self.kill_at.map_or(deadline, |earlier| earlier.min(deadline)));
     }
 
     /// Kills the task and everything in its cgroups and its process group.
     fn kill(&self) {
-        if self.ended.is_none() {
-            drop(kill(self.started.pid, libc::SIGKILL));
+        if self.main_exit.is_none() {
+            drop(kill(self.start_report.pid, libc::SIGKILL));
         }
-        drop(kill(-self.started.pid, libc::SIGKILL));
+        drop(kill(-self.start_report.pid, libc::SIGKILL));
         cgroup::kill(&self.spec.cgroups);
     }
 
-    fn reap(&mut self) -> Found {
+    fn reap(&mut self) -> KillOutcome {
         loop {
             match sys::reap() {
-                sys::Children::None => return Found::None,
-                sys::Children::Running => return Found::Some,
-                sys::Children::Ended(child) if child.pid == self.started.pid => {
-                    self.ended = Some((child, Instant::now()));
-                    self.input = None;
-                    drop(kill(-self.started.pid, libc::SIGKILL));
+                sys::WaitOutcome::NoChildren => return KillOutcome::NoProcesses,
+                sys::WaitOutcome::Running => return KillOutcome::Signalled,
+                sys::WaitOutcome::Exited(child) if child.pid == self.start_report.pid => {
+                    self.main_exit = Some((child, Instant::now()));
+                    self.stdin = None;
+                    drop(kill(-self.start_report.pid, libc::SIGKILL));
                 }
-                sys::Children::Ended(_) => {}
+                sys::WaitOutcome::Exited(_) => {}
             }
         }
     }
 
     /// Kills the processes left in the task's cgroups and among the executor's children after the main process has
     /// exited.
-    fn kill_rest(&mut self, children: Found) -> Found {
+    fn kill_leftovers(&mut self, children: KillOutcome) -> KillOutcome {
         // A later run of the task may have killed this one and recreated the cgroups.
         self.cgroup_identity.retain(&mut self.spec.cgroups);
         let found = cgroup::kill(&self.spec.cgroups);
-        if children == Found::None {
+        if children == KillOutcome::NoProcesses {
             return found;
         }
-        let ended = match cgroup::kill_all(own_children()) {
+        let killed_children = match cgroup::kill_all(child_pids()) {
             // A child that is no longer listed is about to be reaped.
-            Found::None => Found::Some,
-            ended => ended,
+            KillOutcome::NoProcesses => KillOutcome::Signalled,
+            killed_children => killed_children,
         };
-        found.max(ended)
+        found.max(killed_children)
     }
 
     /// Copies available output and drops the streams that have closed.
-    fn pump_all(&mut self, buffer: &mut [u8]) -> Flow {
-        let mut flow = Flow::Drained;
+    fn pump_all(&mut self, buffer: &mut [u8]) -> ReadState {
+        let mut read_state = ReadState::Drained;
         let mut lost = Loss::default();
         let journal = &mut self.journal;
         self.outputs.retain_mut(|output| match output.pump(buffer, journal.as_mut()) {
-            Flow::Ended => {
-                lost += output.lost();
+            ReadState::Closed => {
+                lost += output.total_loss();
                 false
             }
-            Flow::More => {
-                flow = Flow::More;
+            ReadState::Readable => {
+                read_state = ReadState::Readable;
                 true
             }
-            Flow::Drained => true,
+            ReadState::Drained => true,
         });
-        self.lost += lost;
+        self.closed_streams_loss += lost;
         self.report_loss();
-        flow
+        read_state
     }
 
     /// Returns the total lost output.
-    fn lost(&self) -> Loss {
-        let mut lost = self.lost;
-        self.outputs.iter().for_each(|output| lost += output.lost());
+    fn total_loss(&self) -> Loss {
+        let mut lost = self.closed_streams_loss;
+        self.outputs.iter().for_each(|output| lost += output.total_loss());
         lost
     }
 
     /// Reports lost output to the agent, immediately the first time and then at increasing intervals.
     fn report_loss(&mut self) {
-        let lost = self.lost();
+        let lost = self.total_loss();
         let interval = match &self.reported_loss {
             _ if lost == Loss::default() => return,
             None => FIRST_LOSS_REPORT_INTERVAL,
-            Some((reported_loss, at, interval)) if *reported_loss != lost && at.elapsed() >= *interval => *interval * 2,
+            Some((reported_loss, reported_at, interval))
+                if *reported_loss != lost && reported_at.elapsed() >= *interval =>
+            {
+                *interval * 2
+            }
             Some(_) => return,
         };
         self.reported_loss = Some((lost, Instant::now(), interval));
-        self.broadcast(&loss_record(lost));
+        self.broadcast(&loss_to_record(lost));
     }
 
     fn finish(mut self, error: Option<String>) -> ExitCode {
-        let totals = cgroup::totals(&self.spec.cgroups);
+        let totals = cgroup::read_totals(&self.spec.cgroups);
         self.cgroup_identity.remove(&self.spec.cgroups);
-        let lost = self.lost();
-        let Some((task, _)) = self.ended.take() else { return ExitCode::FAILURE };
+        let lost = self.total_loss();
+        let Some((reaped, _)) = self.main_exit.take() else { return ExitCode::FAILURE };
         // Many programs exit with 0 when signalled. An interrupted batch task would then count as complete and never be
         // rerun.
-        let was_interrupted = self.interrupted && (task.exit_code, task.signal) == (0, 0);
-        let exited = Exited {
-            exit_code: task.exit_code,
-            signal: if was_interrupted { libc::SIGTERM } else { task.signal },
+        let was_interrupted = self.interrupted && (reaped.exit_code, reaped.signal) == (0, 0);
+        let exited = ExitReport {
+            exit_code: reaped.exit_code,
+            signal: if was_interrupted { libc::SIGTERM } else { reaped.signal },
             oom_kills: totals.oom_kills.saturating_sub(self.oom_kills_before_stop),
-            finished_at: now(),
-            memory_peak: if totals.memory_peak > 0 { totals.memory_peak } else { task.peak },
-            cpu_ns: totals.cpu.unwrap_or(task.cpu).as_nanos() as u64,
+            finished_at: unix_time_nanos(),
+            memory_peak: if totals.memory_peak > 0 { totals.memory_peak } else { reaped.peak_memory },
+            cpu_ns: totals.cpu.unwrap_or(reaped.cpu_time).as_nanos() as u64,
             log_bytes_lost: lost.bytes,
             log_lines_lost: lost.lines,
             timed_out: self.timed_out,
@@ -418,7 +432,7 @@ impl Executor {
         };
         let record = exited.to_record();
         // Write the exit file before removing the socket, so that the agent always finds one of them.
-        let written = self.state.write(EXIT_FILE, &record);
+        let write_result = self.state.write(EXIT_FILE, &record);
         // Release these before reporting the exit, so that a restart can take the same user and socket path.
         self.user = None;
         self.state.close();
@@ -426,7 +440,7 @@ impl Executor {
         if let Some(journal) = &mut self.journal {
             journal.finish();
         }
-        if written.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if write_result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     fn broadcast(&mut self, record: &Record) {
@@ -435,16 +449,16 @@ impl Executor {
 }
 
 /// Reserves the task's user ID if it is a dynamic user.
-fn reserve_user(spec: &TaskSpec) -> Result<Option<Reserved>, Failed> {
+fn reserve_user(spec: &TaskSpec) -> Result<Option<Reservation>, StartFailure> {
     let user = spec.container.as_ref().map(|container| &container.user).filter(|user| user.is_dynamic);
     let Some(uid) = user.map(|user| user.uid) else { return Ok(None) };
     dynamic_user::reserve(uid).map(Some).map_err(|error| {
         let busy = error.kind() == io::ErrorKind::ResourceBusy;
         let errno = if busy { libc::EBUSY } else { error.raw_os_error().unwrap_or(0) };
-        Failed { stage: Stage::User, errno, what: format!("uid {uid}") }
+        StartFailure { stage: Stage::User, errno, context: format!("uid {uid}") }
     })
 }
 
-fn now() -> i64 {
+fn unix_time_nanos() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{env, io};
 
 use nomadd_executor::SEALED_NAME;
-use nomadd_executor::sys::mount::{self, Extent};
+use nomadd_executor::sys::mount::{self, MountScope};
 use nomadd_executor::sys::security;
 
 /// The process's `argv[0]` after sealing.
@@ -18,7 +18,7 @@ const NAME: &str = "nomadd-executor";
 const PATH_VARIABLE: &str = "NOMADD_SEALED_FROM";
 
 /// Re-executes this binary from a read-only mount. Returns if that is not requested or fails.
-pub fn seal() -> io::Result<()> {
+pub fn reexec_read_only() -> io::Result<()> {
     let mut arguments = env::args_os();
     if arguments.next().is_none_or(|name| name != SEALED_NAME) {
         return Ok(());
@@ -30,15 +30,17 @@ pub fn seal() -> io::Result<()> {
 }
 
 /// The path at which this binary is installed.
-pub fn own_path() -> io::Result<PathBuf> {
+pub fn installed_path() -> io::Result<PathBuf> {
     env::var_os(PATH_VARIABLE).map_or_else(env::current_exe, |path| Ok(path.into()))
 }
 
 /// Executes a program from a read-only clone of its mount. Returns only on an error.
 pub fn execute_read_only(program: &Path, argv: &[CString], env: &[CString]) -> io::Error {
-    let copy = mount::copy_path(program, Extent::One);
-    match copy.and_then(|copy| mount::set(&copy, mount::READ_ONLY, Extent::One).map(|()| copy)) {
-        Ok(copy) => security::execute_descriptor(copy, argv, env),
+    let cloned_mount = mount::clone_tree(program, MountScope::Single);
+    match cloned_mount.and_then(|cloned_mount| {
+        mount::set_attributes(&cloned_mount, mount::READ_ONLY, MountScope::Single).map(|()| cloned_mount)
+    }) {
+        Ok(cloned_mount) => security::execute_descriptor(cloned_mount, argv, env),
         Err(error) => error,
     }
 }

@@ -52,28 +52,28 @@ pub struct Cgroup {
     /// The directory.
     pub directory: PathBuf,
     /// The cgroup's owner.
-    pub owner: Owner,
+    pub owner: CgroupOwner,
     /// The settings to write before the task joins.
     pub settings: Vec<Setting>,
 }
 
 /// A cgroup file, its value, and whether the write must succeed.
-pub type Setting = (String, String, Need);
+pub type Setting = (String, String, Requirement);
 
 /// The party that creates and removes a cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum CgroupOwner {
     /// The cgroup belongs to the task. The executor kills its processes and removes it.
     Task,
     /// The cgroup is shared. The task only joins it.
-    Others,
+    Shared,
     /// systemd manages the cgroup for this task and its executor. The executor writes settings and reads counters.
     Unit,
 }
 
-impl Owner {
+impl CgroupOwner {
     /// The record prefix of each variant.
-    const WORDS: [(Self, &str); 3] = [(Self::Task, "task "), (Self::Others, "others "), (Self::Unit, "unit ")];
+    const PREFIXES: [(Self, &str); 3] = [(Self::Task, "task "), (Self::Shared, "others "), (Self::Unit, "unit ")];
 }
 
 /// The systemd unit whose main process is the executor. Only the executor can find its cgroups.
@@ -98,7 +98,7 @@ pub struct UnitHierarchy {
 
 /// Whether a setting may fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
+pub enum Requirement {
     /// The task fails to start if the write fails.
     Required,
     /// A failure is ignored, since the kernel may lack the file.
@@ -140,11 +140,11 @@ impl JournalSpec {
     }
 
     fn from_record(record: &Record) -> Result<Option<Self>, RecordError> {
-        let Some(socket) = record.bytes("journal") else { return Ok(None) };
+        let Some(socket) = record.get_bytes("journal") else { return Ok(None) };
         Ok(Some(Self {
             socket: PathBuf::from(os_string(socket)),
             identifier: record.require("journal_identifier")?,
-            fields: record.all("journal_field").map(<[u8]>::to_vec).collect(),
+            fields: record.get_all("journal_field").map(<[u8]>::to_vec).collect(),
         }))
     }
 }
@@ -153,7 +153,7 @@ impl JournalSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupCreator {
     /// The agent has created them and written their limits.
-    Daemon,
+    Agent,
     /// The executor creates and configures them. A 0.1 agent requests this while its package is being upgraded.
     Executor,
 }
@@ -193,7 +193,7 @@ pub struct ExecSpec {
     /// The process.
     pub command: Command,
     /// The task whose namespaces to join, or `None` if the task uses the host's.
-    pub inside: Option<Inside>,
+    pub target: Option<ExecTarget>,
     /// The cgroup directories of the task to join.
     pub cgroups: Vec<PathBuf>,
     /// Whether standard input is a terminal that becomes the controlling one.
@@ -202,7 +202,7 @@ pub struct ExecSpec {
 
 /// A task that has namespaces of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Inside {
+pub struct ExecTarget {
     /// Its main process.
     pub pid: i32,
     /// The process's start time, in clock ticks since boot.
@@ -252,10 +252,12 @@ impl Command {
     fn from_record(record: &Record) -> Result<Self, RecordError> {
         let user = match record.get("uid")? {
             None => None,
-            Some(uid) => Some(Credentials { uid, gid: record.require("gid")?, groups: numbers(record, "group")? }),
+            Some(uid) => {
+                Some(Credentials { uid, gid: record.require("gid")?, groups: parse_numbers(record, "group")? })
+            }
         };
         let mut rlimits = Vec::new();
-        for value in record.all("rlimit") {
+        for value in record.get_all("rlimit") {
             let text = String::from_utf8_lossy(value);
             let parts: Vec<u64> = text.split(' ').filter_map(|part| part.parse().ok()).collect();
             let [number, soft, hard] = parts[..] else {
@@ -264,20 +266,24 @@ impl Command {
             rlimits.push((number as u32, soft, hard));
         }
         // A container's program is looked up later, inside its root.
-        let program = match record.bytes("program") {
-            Some(name) if record.bytes("container").is_some() => PathBuf::from(os_string(name)),
-            _ => path(record, "program")?,
+        let program = match record.get_bytes("program") {
+            Some(name) if record.get_bytes("container").is_some() => PathBuf::from(os_string(name)),
+            _ => require_absolute_path(record, "program")?,
         };
         Ok(Self {
             program,
-            argv: record.all("arg").map(os_string).collect(),
-            env: record.all("env").map(os_string).collect(),
-            working_directory: path(record, "cwd")?,
+            argv: record.get_all("arg").map(os_string).collect(),
+            env: record.get_all("env").map(os_string).collect(),
+            working_directory: require_absolute_path(record, "cwd")?,
             user,
             oom_score_adj: record.get("oom_score_adj")?.unwrap_or(0),
             umask: record.get("umask")?.unwrap_or(0o022),
             rlimits,
-            network: record.bytes("network").is_some().then(|| path(record, "network")).transpose()?,
+            network: record
+                .get_bytes("network")
+                .is_some()
+                .then(|| require_absolute_path(record, "network"))
+                .transpose()?,
             nice: record.get("nice")?.unwrap_or(0),
         })
     }
@@ -287,19 +293,23 @@ impl Cgroup {
     /// Adds the cgroup to a record: a `cgroup` line, then its `set` lines.
     pub fn push_to(&self, record: &mut Record) {
         let Self { directory, owner, settings } = self;
-        let index = record.all("cgroup").count();
-        let owner = Owner::WORDS.iter().find(|(known, _)| known == owner).map_or("others ", |(_, word)| word);
+        let index = record.get_all("cgroup").count();
+        let owner = CgroupOwner::PREFIXES
+            .iter()
+            .find(|(candidate, _)| candidate == owner)
+            .map_or("others ", |(_, prefix)| prefix);
         record.push_bytes("cgroup", &[owner.as_bytes(), directory.as_os_str().as_bytes()].concat());
         push_settings(record, "set", index, settings);
     }
 
     /// Reads every cgroup of a record.
-    pub fn all_from(record: &Record) -> Result<Vec<Self>, RecordError> {
+    pub fn list_from_record(record: &Record) -> Result<Vec<Self>, RecordError> {
         let mut cgroups = Vec::new();
-        for value in record.all("cgroup") {
+        for value in record.get_all("cgroup") {
             let invalid = || RecordError::Invalid("cgroup", String::from_utf8_lossy(value).into_owned());
-            let known = |(owner, word): &(Owner, &str)| Some((*owner, value.strip_prefix(word.as_bytes())?));
-            let (owner, directory) = Owner::WORDS.iter().find_map(known).ok_or_else(invalid)?;
+            let strip_owner =
+                |(owner, prefix): &(CgroupOwner, &str)| Some((*owner, value.strip_prefix(prefix.as_bytes())?));
+            let (owner, directory) = CgroupOwner::PREFIXES.iter().find_map(strip_owner).ok_or_else(invalid)?;
             cgroups.push(Self { directory: PathBuf::from(os_string(directory)), owner, settings: Vec::new() });
         }
         for (index, setting) in settings(record, "set", cgroups.len())? {
@@ -310,26 +320,27 @@ impl Cgroup {
 }
 
 fn push_settings(record: &mut Record, key: &str, index: usize, settings: &[Setting]) {
-    for (file, value, need) in settings {
-        let need = match need {
-            Need::Required => "required",
-            Need::Optional => "optional",
+    for (file, value, requirement) in settings {
+        let requirement = match requirement {
+            Requirement::Required => "required",
+            Requirement::Optional => "optional",
         };
-        record.push(key, format_args!("{index} {need} {file} {value}"));
+        record.push(key, format_args!("{index} {requirement} {file} {value}"));
     }
 }
 
 /// Reads a record's settings, each with the index of its cgroup or hierarchy, which must be less than `count`.
 fn settings(record: &Record, key: &'static str, count: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
     record
-        .all(key)
+        .get_all(key)
         .map(|value| {
             let text = String::from_utf8_lossy(value);
             let mut parts = text.splitn(4, ' ');
             let parsed = (|| {
                 let index = parts.next()?.parse().ok().filter(|index| *index < count)?;
-                let need = if parts.next()? == "required" { Need::Required } else { Need::Optional };
-                Some((index, (parts.next()?.to_owned(), parts.next()?.to_owned(), need)))
+                let requirement =
+                    if parts.next()? == "required" { Requirement::Required } else { Requirement::Optional };
+                Some((index, (parts.next()?.to_owned(), parts.next()?.to_owned(), requirement)))
             })();
             parsed.ok_or_else(|| RecordError::Invalid(key, text.into_owned()))
         })
@@ -347,9 +358,9 @@ impl UnitSpec {
     }
 
     fn from_record(record: &Record) -> Result<Option<Self>, RecordError> {
-        let Some(name) = record.text("unit") else { return Ok(None) };
+        let Some(name) = record.get_text("unit") else { return Ok(None) };
         let mut hierarchies: Vec<UnitHierarchy> = Vec::new();
-        for value in record.all("unit_in") {
+        for value in record.get_all("unit_in") {
             let invalid = || RecordError::Invalid("unit_in", String::from_utf8_lossy(value).into_owned());
             let space = value.iter().position(|byte| *byte == b' ').ok_or_else(invalid)?;
             let controller = String::from_utf8_lossy(&value[..space]).into_owned();
@@ -392,7 +403,7 @@ impl TaskSpec {
         for cgroup in cgroups {
             cgroup.push_to(&mut record);
         }
-        record.push_some("cgroups_exist", (*cgroup_creator == CgroupCreator::Daemon).then_some(true));
+        record.push_some("cgroups_exist", (*cgroup_creator == CgroupCreator::Agent).then_some(true));
         if let Some(unit) = unit {
             unit.push_to(&mut record);
         }
@@ -414,7 +425,7 @@ impl TaskSpec {
     /// Reads a record of kind `task`.
     pub fn from_record(record: &Record) -> Result<Self, RecordError> {
         record.check_version()?;
-        let logs = match record.bytes("log_dir") {
+        let logs = match record.get_bytes("log_dir") {
             None => None,
             Some(directory) => Some(LogFiles {
                 directory: PathBuf::from(os_string(directory)),
@@ -424,13 +435,13 @@ impl TaskSpec {
             }),
         };
         Ok(Self {
-            state_directory: path(record, "state_dir")?,
+            state_directory: require_absolute_path(record, "state_dir")?,
             command: Command::from_record(record)?,
             container: ContainerSpec::from_record(record)?.map(Box::new),
-            mounts: Mount::all_from(record, "mount")?,
-            cgroups: Cgroup::all_from(record)?,
-            cgroup_creator: if record.bytes("cgroups_exist").is_some() {
-                CgroupCreator::Daemon
+            mounts: Mount::all_from_record(record, "mount")?,
+            cgroups: Cgroup::list_from_record(record)?,
+            cgroup_creator: if record.get_bytes("cgroups_exist").is_some() {
+                CgroupCreator::Agent
             } else {
                 CgroupCreator::Executor
             },
@@ -447,10 +458,10 @@ impl TaskSpec {
 impl ExecSpec {
     /// The record of kind `exec`.
     pub fn to_record(&self) -> Record {
-        let Self { command, inside, cgroups, terminal } = self;
+        let Self { command, target, cgroups, terminal } = self;
         let mut record = Record::new("exec");
         command.push_to(&mut record);
-        if let Some(Inside { pid, start_ticks, container }) = inside {
+        if let Some(ExecTarget { pid, start_ticks, container }) = target {
             record.push("inside_pid", pid);
             record.push("inside_ticks", start_ticks);
             if let Some(container) = container {
@@ -467,9 +478,9 @@ impl ExecSpec {
     /// Reads a record of kind `exec`.
     pub fn from_record(record: &Record) -> Result<Self, RecordError> {
         record.check_version()?;
-        let inside = match record.get("inside_pid")? {
+        let target = match record.get("inside_pid")? {
             None => None,
-            Some(pid) => Some(Inside {
+            Some(pid) => Some(ExecTarget {
                 pid,
                 start_ticks: record.require("inside_ticks")?,
                 container: ContainerSpec::from_record(record)?.map(Box::new),
@@ -477,8 +488,8 @@ impl ExecSpec {
         };
         Ok(Self {
             command: Command::from_record(record)?,
-            inside,
-            cgroups: record.all("join").map(|value| PathBuf::from(os_string(value))).collect(),
+            target,
+            cgroups: record.get_all("join").map(|value| PathBuf::from(os_string(value))).collect(),
             terminal: if record.get("terminal")?.unwrap_or(false) { Terminal::Pty } else { Terminal::None },
         })
     }
@@ -488,14 +499,14 @@ fn os_string(bytes: &[u8]) -> OsString {
     OsString::from_vec(bytes.to_vec())
 }
 
-fn path(record: &Record, key: &'static str) -> Result<PathBuf, RecordError> {
-    let path = PathBuf::from(os_string(record.bytes(key).ok_or(RecordError::Missing(key))?));
+fn require_absolute_path(record: &Record, key: &'static str) -> Result<PathBuf, RecordError> {
+    let path = PathBuf::from(os_string(record.get_bytes(key).ok_or(RecordError::Missing(key))?));
     if Path::is_absolute(&path) { Ok(path) } else { Err(RecordError::Invalid(key, path.display().to_string())) }
 }
 
-fn numbers(record: &Record, key: &'static str) -> Result<Vec<u32>, RecordError> {
+fn parse_numbers(record: &Record, key: &'static str) -> Result<Vec<u32>, RecordError> {
     record
-        .all(key)
+        .get_all(key)
         .map(|value| {
             let text = String::from_utf8_lossy(value);
             text.parse().map_err(|_| RecordError::Invalid(key, text.into_owned()))
@@ -531,17 +542,17 @@ mod tests {
             container: Some(Box::new(ContainerSpec::new("/r"))),
             mounts: vec![Mount::bind("/a", "/b", crate::container::Access::ReadOnly)],
             cgroups: vec![
-                cgroup(Owner::Others, vec![]),
-                cgroup(Owner::Task, vec![("cpu.max".into(), "max 100000".into(), Need::Required)]),
+                cgroup(CgroupOwner::Shared, vec![]),
+                cgroup(CgroupOwner::Task, vec![("cpu.max".into(), "max 100000".into(), Requirement::Required)]),
             ],
-            cgroup_creator: CgroupCreator::Daemon,
+            cgroup_creator: CgroupCreator::Agent,
             unit: Some(UnitSpec {
                 name: "x.service".into(),
                 hierarchies: ["", "name=systemd"]
                     .map(|controller| UnitHierarchy {
                         controller: controller.into(),
                         root: "/sys/fs/cgroup/a b".into(),
-                        settings: vec![("cpu.max".into(), "max 100000".into(), Need::Optional)],
+                        settings: vec![("cpu.max".into(), "max 100000".into(), Requirement::Optional)],
                     })
                     .into(),
             }),
@@ -555,22 +566,22 @@ mod tests {
             kill_timeout_ms: 5000,
             boot_id: "b".into(),
         };
-        let back = TaskSpec::from_record(&Record::decode(&spec.to_record().encode()).unwrap()).unwrap();
-        assert!(back == spec);
+        let decoded = TaskSpec::from_record(&Record::decode(&spec.to_record().encode()).unwrap()).unwrap();
+        assert!(decoded == spec);
     }
 
     #[test]
     fn an_exec_spec_round_trips() {
         let container = Some(Box::new(ContainerSpec::new("/r")));
-        let inside = Some(Inside { pid: 5, start_ticks: 6, container });
+        let target = Some(ExecTarget { pid: 5, start_ticks: 6, container });
         let cgroups = vec!["/a".into(), "/b".into()];
-        let spec = ExecSpec { command: command(), inside, cgroups, terminal: Terminal::Pty };
+        let spec = ExecSpec { command: command(), target, cgroups, terminal: Terminal::Pty };
         assert!(ExecSpec::from_record(&spec.to_record()).unwrap() == spec);
     }
 
     #[test]
     fn a_relative_program_is_rejected() {
-        let mut spec = ExecSpec { command: command(), inside: None, cgroups: vec![], terminal: Terminal::None };
+        let mut spec = ExecSpec { command: command(), target: None, cgroups: vec![], terminal: Terminal::None };
         spec.command.program = "sh".into();
         let error = ExecSpec::from_record(&spec.to_record()).err();
         assert_eq!(error, Some(RecordError::Invalid("program", "sh".into())));

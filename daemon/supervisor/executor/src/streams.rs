@@ -7,14 +7,14 @@ use std::path::PathBuf;
 
 use nomadd_executor::container::{CONSOLE, Device, Streams};
 use nomadd_executor::logs::{Rotation, Stream, Writer};
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::{LogFiles, TaskSpec};
 use nomadd_executor::sys;
 
 use crate::output::{Output, PIPE_BYTES};
 
 /// Both ends of the streams.
-pub struct Opened {
+pub struct StdioEnds {
     /// The executor's ends of the output streams.
     pub outputs: Vec<Output>,
     /// The task's descriptors 0, 1 and 2. `None` means `/dev/null`.
@@ -24,48 +24,48 @@ pub struct Opened {
 }
 
 /// Opens the streams. A terminal is added to the container's devices.
-pub fn open(spec: &mut TaskSpec) -> Result<Opened, Failed> {
-    let pipe = |error: io::Error| Failed::system(Stage::Log, &error, "pipe");
+pub fn open(spec: &mut TaskSpec) -> Result<StdioEnds, StartFailure> {
+    let pipe_error = |error: io::Error| StartFailure::from_io(Stage::Log, &error, "pipe");
     let kind = spec.container.as_ref().map(|container| container.streams).unwrap_or_default();
     if kind == Streams::Terminal {
-        return terminal(spec);
+        return open_terminal(spec);
     }
-    let mut opened = Opened { outputs: Vec::new(), task_ends: [None, None, None], held_open: None };
-    if kind == Streams::Open {
-        let (reader, writer) = io::pipe().map_err(pipe)?;
-        opened.task_ends[0] = Some(reader.into());
-        opened.held_open = Some(writer.into());
+    let mut ends = StdioEnds { outputs: Vec::new(), task_ends: [None, None, None], held_open: None };
+    if kind == Streams::StdinOpen {
+        let (reader, writer) = io::pipe().map_err(pipe_error)?;
+        ends.task_ends[0] = Some(reader.into());
+        ends.held_open = Some(writer.into());
     }
     for (fd, stream) in [(1, Stream::Stdout), (2, Stream::Stderr)] {
-        let Some(log) = log(spec.logs.as_ref(), stream)? else { continue };
-        let (reader, writer): (PipeReader, _) = io::pipe().map_err(pipe)?;
-        sys::set_nonblocking(&reader).map_err(pipe)?;
+        let Some(log) = open_log_writer(spec.logs.as_ref(), stream)? else { continue };
+        let (reader, writer): (PipeReader, _) = io::pipe().map_err(pipe_error)?;
+        sys::set_nonblocking(&reader).map_err(pipe_error)?;
         sys::grow_pipe(&reader, PIPE_BYTES);
-        opened.outputs.push(Output::new(reader, stream, Some(log)));
-        opened.task_ends[fd] = Some(writer.into());
+        ends.outputs.push(Output::new(reader, stream, Some(log)));
+        ends.task_ends[fd] = Some(writer.into());
     }
-    Ok(opened)
+    Ok(ends)
 }
 
 /// Opens a terminal, which merges stdout and stderr. It is read even without logging, so that writers do not block.
-fn terminal(spec: &mut TaskSpec) -> Result<Opened, Failed> {
-    let failed = |error: io::Error| Failed::system(Stage::Container, &error, "open a terminal");
-    let (stream, log) = (Stream::Stdout, log(spec.logs.as_ref(), Stream::Stdout)?);
+fn open_terminal(spec: &mut TaskSpec) -> Result<StdioEnds, StartFailure> {
+    let terminal_error = |error: io::Error| StartFailure::from_io(Stage::Container, &error, "open a terminal");
+    let (stream, log) = (Stream::Stdout, open_log_writer(spec.logs.as_ref(), Stream::Stdout)?);
     // Create an empty stderr log for readers.
-    self::log(spec.logs.as_ref(), Stream::Stderr)?;
-    let sys::Terminal { master, slave, path } = sys::open_terminal().map_err(failed)?;
+    open_log_writer(spec.logs.as_ref(), Stream::Stderr)?;
+    let sys::Terminal { master, slave, path } = sys::open_terminal().map_err(terminal_error)?;
     if let Some(container) = &mut spec.container {
-        std::os::unix::fs::chown(&path, Some(container.user.uid), None).map_err(failed)?;
+        std::os::unix::fs::chown(&path, Some(container.user.uid), None).map_err(terminal_error)?;
         container.devices.push(Device { host: path, target: PathBuf::from(CONSOLE) });
     }
-    let end = || slave.try_clone().map(Some).map_err(failed);
-    let task_ends = [end()?, end()?, end()?];
-    Ok(Opened { outputs: vec![Output::new(master, stream, log)], task_ends, held_open: Some(slave) })
+    let clone_slave = || slave.try_clone().map(Some).map_err(terminal_error);
+    let task_ends = [clone_slave()?, clone_slave()?, clone_slave()?];
+    Ok(StdioEnds { outputs: vec![Output::new(master, stream, log)], task_ends, held_open: Some(slave) })
 }
 
-fn log(files: Option<&LogFiles>, stream: Stream) -> Result<Option<Writer>, Failed> {
+fn open_log_writer(files: Option<&LogFiles>, stream: Stream) -> Result<Option<Writer>, StartFailure> {
     let Some(LogFiles { directory, task, max_files, max_file_size }) = files else { return Ok(None) };
     let rotation = Rotation { max_files: *max_files, max_file_size: *max_file_size };
-    let opened = Writer::open(directory, task, stream, rotation);
-    opened.map(Some).map_err(|error| Failed::path(Stage::Log, &error, directory))
+    let writer = Writer::open(directory, task, stream, rotation);
+    writer.map(Some).map_err(|error| StartFailure::from_io_at_path(Stage::Log, &error, directory))
 }

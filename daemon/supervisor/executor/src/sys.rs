@@ -16,7 +16,7 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
 }
 
 /// Takes ownership of an inherited descriptor. Returns `None` if it is not open.
-pub fn inherited(fd: RawFd) -> Option<OwnedFd> {
+pub fn take_inherited_fd(fd: RawFd) -> Option<OwnedFd> {
     // SAFETY: fcntl with F_SETFD takes plain integers; it fails on a descriptor that is not open.
     check(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) }).ok()?;
     // SAFETY: the descriptor is open, and main takes it once, before anything else could own it.
@@ -40,16 +40,16 @@ pub fn close_from(first: RawFd) {
 }
 
 /// Closes everything but the standard streams and one more.
-pub fn close_all_but(kept: impl AsFd) {
-    let kept = kept.as_fd().as_raw_fd() as libc::c_uint;
-    for (first, last) in [(3, kept - 1), (kept + 1, libc::c_uint::MAX)] {
+pub fn close_all_but(keep_fd: impl AsFd) {
+    let keep_fd = keep_fd.as_fd().as_raw_fd() as libc::c_uint;
+    for (first, last) in [(3, keep_fd - 1), (keep_fd + 1, libc::c_uint::MAX)] {
         // SAFETY: called in a child about to exec, which neither uses nor drops the owners of the closed descriptors.
         unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
     }
 }
 
 /// Becomes a session leader, unless this process already is one.
-pub fn set_session() {
+pub fn start_session() {
     // SAFETY: no arguments.
     unsafe { libc::setsid() };
 }
@@ -94,7 +94,7 @@ pub fn wait_for_signal() -> io::Result<i32> {
 }
 
 /// Blocks every signal and returns the descriptor that reports them.
-pub fn signal_descriptor() -> io::Result<File> {
+pub fn open_signalfd() -> io::Result<File> {
     // SAFETY: the set is initialised by sigfillset before it is read; the new descriptor has no other owner.
     unsafe {
         let mut set = std::mem::zeroed();
@@ -150,7 +150,7 @@ pub fn poll(
 
 /// Sends datagrams of three parts each without blocking, and returns how many were sent. None may exceed the socket's
 /// size limit.
-pub fn send_all(socket: impl AsFd, datagrams: &[[&[u8]; 3]]) -> io::Result<usize> {
+pub fn send_datagrams(socket: impl AsFd, datagrams: &[[&[u8]; 3]]) -> io::Result<usize> {
     let mut parts: Vec<[libc::iovec; 3]> = datagrams
         .iter()
         .map(|parts| parts.map(|part| libc::iovec { iov_base: part.as_ptr().cast_mut().cast(), iov_len: part.len() }))
@@ -176,7 +176,7 @@ pub fn wait_writable(fd: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
 }
 
 /// Returns the size of the data that the peer has not read yet. It includes overhead, so even an empty datagram counts.
-pub fn unread(socket: impl AsFd) -> io::Result<usize> {
+pub fn unread_bytes(socket: impl AsFd) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the ioctl writes an int, which is a live local. It is SIOCOUTQ, which has the number of TIOCOUTQ.
     check(unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &mut bytes) })?;
@@ -231,7 +231,7 @@ pub fn fork(into_cgroup: Option<BorrowedFd<'_>>) -> io::Result<Fork> {
 }
 
 /// The exit status and resource usage of a reaped child.
-pub struct Reaped {
+pub struct ChildExit {
     /// Its process id.
     pub pid: i32,
     /// Its exit code; 0 if a signal terminated it.
@@ -239,35 +239,35 @@ pub struct Reaped {
     /// The signal that terminated it, or 0.
     pub signal: i32,
     /// The CPU time of the process and its reaped children.
-    pub cpu: Duration,
+    pub cpu_time: Duration,
     /// The peak resident memory of the process or a reaped child, in bytes.
-    pub peak: u64,
+    pub peak_memory: u64,
 }
 
 /// The result of waiting for a child.
-pub enum Children {
+pub enum WaitOutcome {
     /// A child exited and was reaped.
-    Ended(Reaped),
+    Exited(ChildExit),
     /// All children are running.
     Running,
     /// There are no children.
-    None,
+    NoChildren,
 }
 
 /// Reaps one child if one has exited.
-pub fn reap() -> Children {
+pub fn reap() -> WaitOutcome {
     wait(-1, libc::WNOHANG)
 }
 
 /// Waits for one child to exit, and reaps it.
-pub fn wait_for(pid: i32) -> Option<Reaped> {
+pub fn wait_for(pid: i32) -> Option<ChildExit> {
     match wait(pid, 0) {
-        Children::Ended(child) => Some(child),
-        Children::Running | Children::None => None,
+        WaitOutcome::Exited(child) => Some(child),
+        WaitOutcome::Running | WaitOutcome::NoChildren => None,
     }
 }
 
-fn wait(pid: i32, flags: libc::c_int) -> Children {
+fn wait(pid: i32, flags: libc::c_int) -> WaitOutcome {
     let mut status = 0;
     // SAFETY: rusage is plain data for which zero is valid; both pointers are to live locals.
     let (pid, usage) = unsafe {
@@ -275,17 +275,18 @@ fn wait(pid: i32, flags: libc::c_int) -> Children {
         let pid = libc::wait4(pid, &mut status, flags | libc::__WALL, &mut usage);
         (pid, usage)
     };
-    let time = |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
+    let to_duration =
+        |to_duration: libc::timeval| Duration::new(to_duration.tv_sec as u64, to_duration.tv_usec as u32 * 1000);
     match pid {
-        0 => Children::Running,
-        pid if pid > 0 => Children::Ended(Reaped {
+        0 => WaitOutcome::Running,
+        pid if pid > 0 => WaitOutcome::Exited(ChildExit {
             pid,
             exit_code: if libc::WIFEXITED(status) { libc::WEXITSTATUS(status) } else { 0 },
             signal: if libc::WIFSIGNALED(status) { libc::WTERMSIG(status) } else { 0 },
-            cpu: time(usage.ru_utime) + time(usage.ru_stime),
-            peak: usage.ru_maxrss as u64 * 1024,
+            cpu_time: to_duration(usage.ru_utime) + to_duration(usage.ru_stime),
+            peak_memory: usage.ru_maxrss as u64 * 1024,
         }),
-        _ => Children::None,
+        _ => WaitOutcome::NoChildren,
     }
 }
 
@@ -312,17 +313,17 @@ pub fn set_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
 }
 
 /// Sets a resource limit of this process.
-pub fn set_rlimit(number: u32, soft: u64, hard: u64) -> io::Result<()> {
+pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
     let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
     // SAFETY: the pointer is to a live local.
-    check(unsafe { libc::setrlimit(number as _, &limit) }).map(drop)
+    check(unsafe { libc::setrlimit(resource as _, &limit) }).map(drop)
 }
 
 /// Returns the hard value of a resource limit of this process.
-pub fn hard_rlimit(number: u32) -> io::Result<u64> {
+pub fn hard_rlimit(resource: u32) -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is to a live local.
-    check(unsafe { libc::getrlimit(number as _, &mut limit) })?;
+    check(unsafe { libc::getrlimit(resource as _, &mut limit) })?;
     Ok(limit.rlim_max)
 }
 
@@ -380,13 +381,13 @@ pub fn open_terminal() -> io::Result<Terminal> {
     Ok(Terminal { slave: open(&path, 0)?.into(), master, path })
 }
 
-fn pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
+fn null_terminated_pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
     strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
 }
 
 /// Replaces this process with a program. Returns only on an error.
 pub fn execute(program: &CString, argv: &[CString], env: &[CString]) -> io::Error {
-    let (argv, env) = (pointers(argv), pointers(env));
+    let (argv, env) = (null_terminated_pointers(argv), null_terminated_pointers(env));
     // SAFETY: both arrays are null-terminated and hold pointers to strings that outlive the call.
     unsafe { libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr()) };
     io::Error::last_os_error()
@@ -416,7 +417,7 @@ pub fn peer_uid(socket: impl AsFd) -> io::Result<u32> {
 }
 
 /// This process's user id.
-pub fn user_id() -> u32 {
+pub fn effective_uid() -> u32 {
     // SAFETY: no arguments.
     unsafe { libc::geteuid() }
 }

@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nomadd_executor::DELEGATED_CONTROLLERS;
-use nomadd_executor::report::{Failed, Stage};
-use nomadd_executor::spec::{Cgroup, Need, Owner, Setting, TaskSpec, UnitHierarchy, UnitSpec};
+use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::spec::{Cgroup, CgroupOwner, Requirement, Setting, TaskSpec, UnitHierarchy, UnitSpec};
 
 /// The task's cgroup below the unit's, which can be killed without killing the executor.
 const TASK_CGROUP: &str = "task";
@@ -15,14 +15,15 @@ const TASK_CGROUP: &str = "task";
 const EXECUTOR_CGROUP: &str = "executor";
 
 /// Adds the unit's cgroups to the task's. The task's private cgroup comes first.
-pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
+pub fn resolve_cgroups(spec: &mut TaskSpec) -> Result<(), StartFailure> {
     let Some(unit) = &spec.unit else { return Ok(()) };
     let proc_file = "/proc/self/cgroup";
-    let text = fs::read_to_string(proc_file).map_err(|error| Failed::path(Stage::Cgroup, &error, proc_file))?;
-    let mut found = find(unit, &text).ok_or_else(|| Failed {
+    let text = fs::read_to_string(proc_file)
+        .map_err(|error| StartFailure::from_io_at_path(Stage::Cgroup, &error, proc_file))?;
+    let mut found = find_unit_cgroups(unit, &text).ok_or_else(|| StartFailure {
         stage: Stage::Cgroup,
         errno: libc::ENOENT,
-        what: format!("of unit {}: the executor is not in it", unit.name),
+        context: format!("of unit {}: the executor is not in it", unit.name),
     })?;
     if let [task, unit_cgroup, ..] = &mut found[..] {
         // The unit's limits still apply if delegation fails.
@@ -37,15 +38,16 @@ pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
 /// and the cpu controller there.
 fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
     let available = fs::read_to_string(unit.join("cgroup.controllers"))?;
-    let has = |name: &&str| available.split_ascii_whitespace().any(|controller| controller == *name);
-    if !has(&"memory") {
+    let is_available = |name: &&str| available.split_ascii_whitespace().any(|controller| controller == *name);
+    if !is_available(&"memory") {
         return Ok(Vec::new());
     }
     // Only a cgroup without processes can delegate controllers.
     let executor_cgroup = unit.join(EXECUTOR_CGROUP);
     fs::create_dir(&executor_cgroup)?;
     fs::write(executor_cgroup.join("cgroup.procs"), "0")?;
-    let controllers: Vec<_> = DELEGATED_CONTROLLERS.into_iter().filter(has).map(|name| format!("+{name}")).collect();
+    let controllers: Vec<_> =
+        DELEGATED_CONTROLLERS.into_iter().filter(is_available).map(|name| format!("+{name}")).collect();
     let control = unit.join("cgroup.subtree_control");
     if fs::write(&control, controllers.join(" ")).is_err() {
         // Enable them one by one, so that one rejection does not affect the others.
@@ -58,37 +60,41 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
             Ok(limit) if file == "pids.max" => limit.saturating_sub(1).to_string(),
             _ => text.trim().to_owned(),
         };
-        Some((file.to_owned(), value, Need::Optional))
+        Some((file.to_owned(), value, Requirement::Optional))
     };
     Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"].into_iter().filter_map(value).collect())
 }
 
 /// Finds a unit's cgroups in `/proc/self/cgroup`, skipping v1 controllers that systemd does not use for it. Returns
 /// `None` if the first hierarchy, which is used to find processes, has none.
-fn find(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
+fn find_unit_cgroups(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
     let mut found = Vec::new();
     for UnitHierarchy { controller, root, settings } in &unit.hierarchies {
-        let Some(directory) = path(text, controller, &unit.name).map(|path| root.join(path)) else {
+        let Some(directory) = unit_cgroup_path(text, controller, &unit.name).map(|path| root.join(path)) else {
             // A required setting could not be applied.
-            if found.is_empty() || settings.iter().any(|(_, _, need)| *need == Need::Required) {
+            if found.is_empty() || settings.iter().any(|(_, _, requirement)| *requirement == Requirement::Required) {
                 return None;
             }
             continue;
         };
         if found.is_empty() {
-            found.push(Cgroup { directory: directory.join(TASK_CGROUP), owner: Owner::Task, settings: Vec::new() });
+            found.push(Cgroup {
+                directory: directory.join(TASK_CGROUP),
+                owner: CgroupOwner::Task,
+                settings: Vec::new(),
+            });
         }
-        found.push(Cgroup { directory, owner: Owner::Unit, settings: settings.clone() });
+        found.push(Cgroup { directory, owner: CgroupOwner::Unit, settings: settings.clone() });
     }
     (!found.is_empty()).then_some(found)
 }
 
 /// Returns the cgroup path in one hierarchy, relative to its root, if it belongs to the unit.
-fn path(text: &str, controller: &str, unit: &str) -> Option<PathBuf> {
+fn unit_cgroup_path(text: &str, controller: &str, unit: &str) -> Option<PathBuf> {
     let line = text.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
-        controllers.split(',').any(|one| one == controller).then_some(path)
+        controllers.split(',').any(|name_in_list| name_in_list == controller).then_some(path)
     })?;
     let path = Path::new(line);
     let name = path.file_name()?.to_str()?;
@@ -111,12 +117,12 @@ mod tests {
             settings: Vec::new(),
         });
         let unit = UnitSpec { name: "x.service".into(), hierarchies: hierarchies.collect() };
-        let found = find(&unit, text)?;
+        let found = find_unit_cgroups(&unit, text)?;
         Some(found.iter().map(|cgroup| format!("{:?} {}", cgroup.owner, cgroup.directory.display())).collect())
     }
 
     #[test]
-    fn a_units_cgroups_are_those_that_end_in_its_name() {
+    fn finds_the_cgroups_whose_path_ends_in_the_unit_name() {
         let found = directories(&["", "memory", "cpu"], HYBRID).unwrap();
         let expected = [
             "Task /c/nomad.slice/x.service/task",
@@ -127,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_whose_name_could_be_a_file_of_the_kernels_is_found() {
+    fn finds_a_unit_whose_name_systemd_escaped_with_an_underscore() {
         assert_eq!(directories(&[""], "0::/nomad.slice/_x.service\n").map(|found| found.len()), Some(2));
         assert_eq!(directories(&[""], "0::/nomad.slice/yx.service\n"), None);
     }
 
     #[test]
-    fn a_task_finds_its_units_memory_limit_in_its_own_cgroup() {
+    fn unit_limits_are_repeated_in_the_task_cgroup() {
         let unit = std::env::temp_dir().join(format!("nomadd-unit-{}", std::process::id()));
         fs::create_dir(&unit).unwrap();
         let files = [("cgroup.controllers", "cpu memory pids\n"), ("memory.max", "33554432\n"), ("memory.low", "0\n")];
@@ -142,7 +148,7 @@ mod tests {
         }
         let expected =
             [("memory.max", "33554432"), ("memory.low", "0"), ("cpu.max", "50000 100000"), ("pids.max", "9")];
-        let expected = expected.map(|(file, value)| (file.to_owned(), value.to_owned(), Need::Optional));
+        let expected = expected.map(|(file, value)| (file.to_owned(), value.to_owned(), Requirement::Optional));
         assert_eq!(delegate_controllers(&unit).unwrap(), expected);
         let written = |file: &str| fs::read_to_string(unit.join(file)).unwrap();
         assert_eq!([written("executor/cgroup.procs"), written("cgroup.subtree_control")], ["0", "+cpu +memory +pids"]);

@@ -7,8 +7,8 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use nomadd_executor::container::{Access, ContainerSpec, Network, Share, Source};
-use nomadd_executor::report::Failed;
+use nomadd_executor::container::{Access, ContainerSpec, NamespaceMode, Network, Source};
+use nomadd_executor::report::StartFailure;
 use serde_json::{Value, json};
 
 use crate::guard::TaskCgroup;
@@ -32,10 +32,15 @@ pub struct Config {
 
 impl Config {
     /// The configuration of a container whose root is at the canonical path `root`.
-    pub fn new(spec: &ContainerSpec, root: &Path, cgroup: &TaskCgroup, version: CgroupVersion) -> Result<Self, Failed> {
+    pub fn new(
+        spec: &ContainerSpec,
+        root: &Path,
+        cgroup: &TaskCgroup,
+        version: CgroupVersion,
+    ) -> Result<Self, StartFailure> {
         let (namespaces, files) = namespaces(spec)?;
-        let text = |path: &PathBuf| path.to_string_lossy().into_owned();
-        let masked: Vec<_> = spec.masked_paths.iter().map(text).flat_map(expand).collect();
+        let path_to_string = |path: &PathBuf| path.to_string_lossy().into_owned();
+        let masked: Vec<_> = spec.masked_paths.iter().map(path_to_string).flat_map(expand_masked_path).collect();
         let json = json!({
             "ociVersion": "1.2.0",
             "root": { "path": root.to_string_lossy() },
@@ -51,27 +56,27 @@ impl Config {
             },
             "mounts": mounts(spec, version),
             "linux": {
-                "cgroupsPath": text(&cgroup.path()),
+                "cgroupsPath": path_to_string(&cgroup.path()),
                 "namespaces": namespaces,
                 "rootfsPropagation": "private",
                 "sysctl": spec.sysctl,
                 "maskedPaths": masked,
-                "readonlyPaths": spec.readonly_paths.iter().map(text).collect::<Vec<_>>(),
+                "readonlyPaths": spec.readonly_paths.iter().map(path_to_string).collect::<Vec<_>>(),
             },
         });
         Ok(Self { json, _namespaces: files })
     }
 }
 
-fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), Failed> {
+fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), StartFailure> {
     let configured = &spec.namespaces;
     let network = match &configured.network {
-        Network::Host => Share::Host,
-        Network::None => Share::Own,
-        Network::Path(path) => Share::Path(path.clone()),
+        Network::Host => NamespaceMode::Host,
+        Network::None => NamespaceMode::Private,
+        Network::Path(path) => NamespaceMode::Path(path.clone()),
     };
     // The container takes over the launcher's mount namespace. Joining it also ends the launcher's chroot.
-    let mount = Share::Path("/proc/self/ns/mnt".into());
+    let mount = NamespaceMode::Path("/proc/self/ns/mnt".into());
     let (mut entries, mut files) = (Vec::new(), Vec::new());
     for (kind, share) in [
         ("pid", &configured.pid),
@@ -82,11 +87,11 @@ fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), Failed> {
         ("mount", &mount),
     ] {
         match share {
-            Share::Host => {}
-            Share::Own => entries.push(json!({ "type": kind })),
-            Share::Path(path) => {
-                let file =
-                    File::open(path).map_err(Failed::step(format_args!("open the namespace {}", path.display())))?;
+            NamespaceMode::Host => {}
+            NamespaceMode::Private => entries.push(json!({ "type": kind })),
+            NamespaceMode::Path(path) => {
+                let file = File::open(path)
+                    .map_err(StartFailure::in_container_step(format_args!("open the namespace {}", path.display())))?;
                 entries.push(json!({ "type": kind, "path": format!("/proc/self/fd/{}", file.as_raw_fd()) }));
                 files.push(file);
             }
@@ -103,7 +108,9 @@ fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
             Source::Proc => "proc",
             Source::Sysfs => "sysfs",
             // libcontainer always mounts v1 hierarchies writable, so `init.rs` mounts those instead.
-            Source::Cgroup if version == CgroupVersion::V2 && spec.namespaces.cgroup != Share::Host => "cgroup2",
+            Source::Cgroup if version == CgroupVersion::V2 && spec.namespaces.cgroup != NamespaceMode::Host => {
+                "cgroup2"
+            }
             _ => continue,
         };
         let access = if mount.access == Access::ReadOnly { "ro" } else { "rw" };
@@ -112,7 +119,7 @@ fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
     mounts.push(entry("tmpfs", "/dev", &["nosuid", "mode=755", "size=65536k"]));
     // Group 5 is tty in every distribution.
     mounts.push(entry("devpts", "/dev/pts", &["nosuid", "noexec", "ptmxmode=0666", "mode=0620", "gid=5"]));
-    if spec.namespaces.ipc != Share::Host {
+    if spec.namespaces.ipc != NamespaceMode::Host {
         let size = format!("size={}", spec.shm_size);
         mounts.push(entry("tmpfs", "/dev/shm", &["nosuid", "nodev", "noexec", "mode=1777", &size]));
         if Path::new("/proc/sys/fs/mqueue").exists() {
@@ -123,11 +130,12 @@ fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
 }
 
 /// Expands a masked path such as `/sys/a/cpu*/b` to the existing paths `/sys/a/cpu0/b` and so on.
-fn expand(path: String) -> Vec<String> {
-    let Some((start, rest)) = path.split_once("*/").filter(|_| path.starts_with("/sys/")) else { return vec![path] };
-    let directory = Path::new(start).parent().and_then(|parent| fs::read_dir(parent).ok());
+fn expand_masked_path(path: String) -> Vec<String> {
+    let Some((prefix, rest)) = path.split_once("*/").filter(|_| path.starts_with("/sys/")) else { return vec![path] };
+    let directory = Path::new(prefix).parent().and_then(|parent| fs::read_dir(parent).ok());
     let entries = directory.into_iter().flatten().flatten().map(|entry| entry.path().to_string_lossy().into_owned());
-    let numbered = entries.filter(|entry| entry.strip_prefix(start).is_some_and(|it| it.parse::<u32>().is_ok()));
+    let numbered =
+        entries.filter(|entry| entry.strip_prefix(prefix).is_some_and(|suffix| suffix.parse::<u32>().is_ok()));
     numbered.map(|entry| format!("{entry}/{rest}")).filter(|path| Path::new(path).exists()).collect()
 }
 
@@ -136,10 +144,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_stands_for_each_numbered_directory() {
-        let found = expand("/sys/devices/system/cpu/cpu*/topology".into());
+    fn a_wildcard_expands_to_each_numbered_directory() {
+        let found = expand_masked_path("/sys/devices/system/cpu/cpu*/topology".into());
         assert!(found.contains(&"/sys/devices/system/cpu/cpu0/topology".to_owned()), "{found:?}");
-        assert!(expand("/sys/devices/system/cpu/cpu*/none".into()).is_empty());
-        assert_eq!(expand("/a*/b".into()), ["/a*/b"]);
+        assert!(expand_masked_path("/sys/devices/system/cpu/cpu*/none".into()).is_empty());
+        assert_eq!(expand_masked_path("/a*/b".into()), ["/a*/b"]);
     }
 }

@@ -18,16 +18,16 @@ use libcontainer::syscall::syscall::SyscallType;
 use nix::errno::Errno;
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use nix::unistd::{chroot, fchdir};
-use nomadd_executor::container::{ContainerSpec, Pivot, Source};
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::container::{ContainerSpec, RootSwitch, Source};
+use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::TaskSpec;
-use nomadd_executor::sys::mount::{self as tree, Extent};
+use nomadd_executor::sys::mount::{self as tree, MountScope};
 
 use crate::config::{CgroupVersion, Config};
 use crate::diagnostics::ErrorLog;
 use crate::guard::{self, CGROUP_ROOT, TaskCgroup};
 use crate::init::Init;
-use crate::scratch::{self, Scratch};
+use crate::scratch::{self, ScratchTmpfs};
 use crate::volumes::Volumes;
 use crate::{paths, plan};
 
@@ -37,37 +37,41 @@ const BUNDLE: &str = "/.bundle";
 const APPARMOR_ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 
 /// Returns the id of the container's first process, which then waits for the executor.
-pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>) -> Result<i32, Failed> {
+pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>) -> Result<i32, StartFailure> {
     let cgroup = TaskCgroup::find(&task.cgroups)?;
-    let is_v2 = statfs(CGROUP_ROOT).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC);
+    let is_v2 = statfs(CGROUP_ROOT).is_ok_and(|stat| stat.filesystem_type() == CGROUP2_SUPER_MAGIC);
     let version = if is_v2 { CgroupVersion::V2 } else { CgroupVersion::V1 };
     let root = check_root(&container)?;
-    let volumes = Volumes::collect(plan::for_container(&container))?;
+    let volumes = Volumes::prepare(plan::for_container(&container))?;
     // libcontainer's own bind of the root inherits the attribute.
-    scratch::bind(&root, &root, Extent::Below)
-        .and_then(|()| tree::set(paths::open(&root)?, plan::device_attribute(&container), Extent::Below))
-        .map_err(Failed::step(format_args!("mount the root {}", root.display())))?;
+    scratch::bind(&root, &root, MountScope::Recursive)
+        .and_then(|()| {
+            tree::set_attributes(paths::open(&root)?, plan::device_attribute(&container), MountScope::Recursive)
+        })
+        .map_err(StartFailure::in_container_step(format_args!("mount the root {}", root.display())))?;
     let config = Config::new(&container, &root, &cgroup, version)?;
     let pivot = container.pivot;
     let init = Init::new(container, task.command, volumes, version, Rc::clone(socket))?;
-    let _chroot = enter_chroot(&config, &root).map_err(Failed::step("prepare the container's bundle"))?;
+    let _chroot =
+        enter_chroot(&config, &root).map_err(StartFailure::in_container_step("prepare the container's bundle"))?;
     guard::ensure_hierarchies_are_hidden()?;
-    let log = ErrorLog::install(&Path::new(BUNDLE).join("errors")).map_err(Failed::step("open the launcher's log"))?;
-    let container = run(init, pivot).map_err(|error| log.explain(&error))?;
+    let log = ErrorLog::install(&Path::new(BUNDLE).join("errors"))
+        .map_err(StartFailure::in_container_step("open the launcher's log"))?;
+    let container = build_and_start(init, pivot).map_err(|error| log.to_start_failure(&error))?;
     container
         .pid()
         .map(|pid| pid.as_raw())
-        .ok_or_else(|| Failed::message(Stage::Launcher, "the container has no process"))
+        .ok_or_else(|| StartFailure::from_message(Stage::Launcher, "the container has no process"))
 }
 
-fn run(init: Init, pivot: Pivot) -> Result<Container, LibcontainerError> {
+fn build_and_start(init: Init, pivot: RootSwitch) -> Result<Container, LibcontainerError> {
     let mut container = ContainerBuilder::new("task".to_owned(), SyscallType::Linux)
         .with_root_path(BUNDLE)?
         .with_executor(init)
         .as_init(BUNDLE)
         .as_sibling(true)
         .with_systemd(false)
-        .with_no_pivot(pivot == Pivot::Chroot)
+        .with_no_pivot(pivot == RootSwitch::Chroot)
         .build()?;
     container.start()?;
     Ok(container)
@@ -75,19 +79,20 @@ fn run(init: Init, pivot: Pivot) -> Result<Container, LibcontainerError> {
 
 /// Returns the root's canonical path. Its mount points must be real directories, because masks would miss a redirected
 /// `/proc`, and libcontainer writes below `ROOT/dev` by path before it changes the root.
-fn check_root(container: &ContainerSpec) -> Result<PathBuf, Failed> {
+fn check_root(container: &ContainerSpec) -> Result<PathBuf, StartFailure> {
     let opened = fs::canonicalize(&container.root).and_then(|path| Ok((paths::open(&path)?, path)));
-    let (root, path) = opened.map_err(Failed::step(format_args!("open the root {}", container.root.display())))?;
-    let kernel = container.mounts.iter().filter_map(|mount| match mount.source {
+    let (root, path) =
+        opened.map_err(StartFailure::in_container_step(format_args!("open the root {}", container.root.display())))?;
+    let kernel_mounts = container.mounts.iter().filter_map(|mount| match mount.source {
         Source::Proc => Some(("proc", mount.target.as_path())),
         Source::Sysfs => Some(("sysfs", mount.target.as_path())),
         _ => None,
     });
-    for (kind, target) in kernel.chain([("tmpfs", Path::new("/dev"))]) {
-        paths::exact_directory(&root, target).map_err(|error| {
+    for (kind, target) in kernel_mounts.chain([("tmpfs", Path::new("/dev"))]) {
+        paths::create_dir_no_symlinks(&root, target).map_err(|error| {
             let is_link = error.raw_os_error() == Some(Errno::ELOOP as i32);
             let hint = if is_link { " (the root must have a directory there, not a link)" } else { "" };
-            Failed::step(format!("mount {kind} at {}{hint}", target.display()))(error)
+            StartFailure::in_container_step(format!("mount {kind} at {}{hint}", target.display()))(error)
         })?;
     }
     Ok(path)
@@ -95,7 +100,7 @@ fn check_root(container: &ContainerSpec) -> Result<PathBuf, Failed> {
 
 /// Writes the bundle and changes this process's root. The mounts last as long as the returned descriptor.
 fn enter_chroot(config: &Config, root: &Path) -> io::Result<OwnedFd> {
-    let scratch = Scratch::mount()?;
+    let scratch = ScratchTmpfs::mount()?;
     let apparmor = Path::new(APPARMOR_ENABLED);
     // libcontainer resolves the root's path here, and uses it after leaving the chroot.
     for directory in [BUNDLE, CGROUP_ROOT, "/proc"].map(Path::new).into_iter().chain([root]).chain(apparmor.parent()) {
@@ -103,7 +108,7 @@ fn enter_chroot(config: &Config, root: &Path) -> io::Result<OwnedFd> {
     }
     fs::write(scratch.path(apparmor), fs::read(apparmor).unwrap_or_default())?;
     fs::write(scratch.path(BUNDLE).join("config.json"), config.json.to_string())?;
-    scratch::bind(Path::new("/proc"), &scratch.path("/proc"), Extent::Below)?;
+    scratch::bind(Path::new("/proc"), &scratch.path("/proc"), MountScope::Recursive)?;
     let tree = scratch.detach()?;
     fchdir(&tree)?;
     chroot(".")?;

@@ -9,14 +9,16 @@ use std::path::{Path, PathBuf};
 
 use libcontainer::error::LibcontainerError;
 use nomadd_executor::handshake;
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::report::{Stage, StartFailure};
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 /// Reports a panic to the executor instead of writing it to the task's log.
 pub fn report_panics(socket: &UnixStream) {
     let Ok(socket) = socket.try_clone() else { return };
-    std::panic::set_hook(Box::new(move |panic| handshake::abort(&socket, &Failed::message(Stage::Launcher, panic))));
+    std::panic::set_hook(Box::new(move |panic| {
+        handshake::abort(&socket, &StartFailure::from_message(Stage::Launcher, panic))
+    }));
 }
 
 /// The errors that libcontainer logs in the launcher's descendants.
@@ -26,36 +28,36 @@ impl ErrorLog {
     /// Starts collecting them in a new file.
     pub fn install(path: &Path) -> io::Result<Self> {
         let file = File::options().append(true).create_new(true).open(path)?;
-        tracing::subscriber::set_global_default(Collector { file, launcher: std::process::id() })
+        tracing::subscriber::set_global_default(Collector { file, launcher_pid: std::process::id() })
             .map_err(io::Error::other)?;
         Ok(Self(path.to_owned()))
     }
 
     /// Returns the failure to report. The first logged error is the innermost one.
-    pub fn explain(&self, error: &LibcontainerError) -> Failed {
+    pub fn to_start_failure(&self, error: &LibcontainerError) -> StartFailure {
         match (fs::read_to_string(&self.0).unwrap_or_default().lines().next(), error) {
-            (Some(cause), _) => Failed::message(Stage::Runtime, cause),
-            (None, LibcontainerError::InvalidSpec(error)) => Failed::message(Stage::Runtime, error),
+            (Some(cause), _) => StartFailure::from_message(Stage::Runtime, cause),
+            (None, LibcontainerError::InvalidSpec(error)) => StartFailure::from_message(Stage::Runtime, error),
             // A process could not be created or was killed, so another attempt may succeed.
-            (None, error) => Failed::message(Stage::Launcher, error),
+            (None, error) => StartFailure::from_message(Stage::Launcher, error),
         }
     }
 }
 
 /// Replaces each `Os { code: 2, kind: NotFound, message: "…" }`, the debug form of an I/O error, with its message.
-fn plain_os_errors(line: &str) -> String {
+fn simplify_os_errors(line: &str) -> String {
     let mut parts = line.split("Os { code: ");
-    let mut plain = parts.next().unwrap_or_default().to_owned();
+    let mut simplified = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let message = part.split_once("message: \"").and_then(|(_, rest)| rest.split_once("\" }"));
-        plain.extend(message.map_or([part, ""], <[&str; 2]>::from));
+        simplified.extend(message.map_or([part, ""], <[&str; 2]>::from));
     }
-    plain
+    simplified
 }
 
 struct Collector {
     file: File,
-    launcher: u32,
+    launcher_pid: u32,
 }
 
 impl Subscriber for Collector {
@@ -64,7 +66,7 @@ impl Subscriber for Collector {
     }
 
     fn event(&self, event: &Event<'_>) {
-        if std::process::id() == self.launcher {
+        if std::process::id() == self.launcher_pid {
             return;
         }
         let mut line = String::new();
@@ -74,7 +76,7 @@ impl Subscriber for Collector {
                 name => write!(line, ", {name}: {value:?}"),
             };
         });
-        drop((&self.file).write_all(format!("{}\n", plain_os_errors(&line).replace('\n', " ")).as_bytes()));
+        drop((&self.file).write_all(format!("{}\n", simplify_os_errors(&line).replace('\n', " ")).as_bytes()));
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -95,8 +97,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logged_io_errors_lose_their_errno() {
+    fn logged_io_errors_are_reduced_to_their_message() {
         let line = format!("mount failed, err: Io({:?})", io::Error::from_raw_os_error(2));
-        assert_eq!(plain_os_errors(&line), "mount failed, err: Io(No such file or directory)");
+        assert_eq!(simplify_os_errors(&line), "mount failed, err: Io(No such file or directory)");
     }
 }

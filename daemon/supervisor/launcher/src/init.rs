@@ -14,16 +14,18 @@ use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nomadd_executor::container::{self, Access, CONSOLE, ContainerSpec, Dev, Network, Share, Source, Streams};
+use nomadd_executor::container::{
+    self, Access, CONSOLE, ContainerSpec, DevSetup, NamespaceMode, Network, Source, Streams,
+};
 use nomadd_executor::program::{self, SignalTarget};
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::Command;
-use nomadd_executor::sys::mount::{self as tree, Extent};
+use nomadd_executor::sys::mount::{self as tree, MountScope};
 use nomadd_executor::sys::{self, security};
 use nomadd_executor::{handshake, netns, privileges};
 
 use crate::config::CgroupVersion;
-use crate::paths::{self, Kind, Resolve};
+use crate::paths::{self, FileKind, Resolve};
 use crate::scratch::NONE;
 use crate::volumes::Volumes;
 
@@ -51,10 +53,10 @@ impl Init {
         volumes: Volumes,
         version: CgroupVersion,
         socket: Rc<UnixStream>,
-    ) -> Result<Self, Failed> {
-        let proc = paths::open(Path::new("/proc")).map_err(Failed::step("open /proc"))?;
+    ) -> Result<Self, StartFailure> {
+        let proc = paths::open(Path::new("/proc")).map_err(StartFailure::in_container_step("open /proc"))?;
         let outputs = [io::stdout().as_fd().try_clone_to_owned(), io::stderr().as_fd().try_clone_to_owned()];
-        let [stdout, stderr] = outputs.map(|output| output.map_err(streams_failed));
+        let [stdout, stderr] = outputs.map(|output| output.map_err(stdio_error));
         Ok(Self(Rc::new(Task { container, command, volumes, version, socket, proc, outputs: [stdout?, stderr?] })))
     }
 }
@@ -62,88 +64,92 @@ impl Init {
 impl Executor for Init {
     fn validate(&self, _: &Spec) -> Result<(), ExecutorValidationError> {
         // This is the last call before the process waits for the launcher, which dies with the executor.
-        handshake::die_with_executor(&self.0.socket).or_else(|failed| handshake::abort(&self.0.socket, &failed))
+        handshake::die_with_executor(&self.0.socket).or_else(|failure| handshake::abort(&self.0.socket, &failure))
     }
 
     fn exec(&self, _: &Spec) -> Result<(), ExecutorError> {
-        let Err(failed) = self.0.run();
-        handshake::abort(&self.0.socket, &failed)
+        let Err(failure) = self.0.run();
+        handshake::abort(&self.0.socket, &failure)
     }
 }
 
 impl Task {
-    fn run(&self) -> Result<Infallible, Failed> {
+    fn run(&self) -> Result<Infallible, StartFailure> {
         let Self { container, command, socket, .. } = self;
         handshake::await_start(socket)?;
         if container.namespaces.network == Network::None {
-            security::loopback_up().map_err(Failed::step("bring up the loopback interface"))?;
-            let proc = Path::new("/proc").join(paths::in_proc(&self.proc));
+            security::loopback_up().map_err(StartFailure::in_container_step("bring up the loopback interface"))?;
+            let proc = Path::new("/proc").join(paths::proc_fd_path(&self.proc));
             netns::set_default_sysctls(&proc, |name| container.sysctl.contains_key(name));
         }
-        self.mount()?;
-        (1..).zip(&self.outputs).try_for_each(|(fd, output)| sys::duplicate_to(output, fd)).map_err(streams_failed)?;
+        self.set_up_mounts()?;
+        (1..).zip(&self.outputs).try_for_each(|(fd, output)| sys::duplicate_to(output, fd)).map_err(stdio_error)?;
         // Close the host descriptors, or the working directory could reach them through /proc/self/fd.
         sys::close_all_but(&**socket);
         if container.streams == Streams::Terminal {
-            use_console().map_err(streams_failed)?;
+            use_console().map_err(stdio_error)?;
         }
-        program::limit(command)?;
+        program::apply_limits(command)?;
         privileges::switch_user(container, command)?;
         handshake::die_with_executor(socket)?;
-        if container.init == container::Init::Small {
+        if container.init == container::Init::Minimal {
             fork_task(container)?;
         }
         if container.streams == Streams::Terminal {
             sys::set_controlling_terminal()
-                .map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
+                .map_err(|error| StartFailure::from_io(Stage::Terminal, &error, "controlling terminal"))?;
         }
         Err(program::execute(command, Some(container)))
     }
 
-    fn mount(&self) -> Result<(), Failed> {
+    fn set_up_mounts(&self) -> Result<(), StartFailure> {
         let container = &self.container;
-        let root = paths::open(Path::new("/")).map_err(Failed::step("open the root"))?;
-        restrict_dev(container.dev).map_err(Failed::step("set up /dev"))?;
-        if self.version == CgroupVersion::V1 && container.namespaces.cgroup != Share::Host {
+        let root = paths::open(Path::new("/")).map_err(StartFailure::in_container_step("open the root"))?;
+        restrict_dev(container.dev).map_err(StartFailure::in_container_step("set up /dev"))?;
+        if self.version == CgroupVersion::V1 && container.namespaces.cgroup != NamespaceMode::Host {
             for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
-                mount_cgroups_v1(&mount.target, mount.access).map_err(Failed::step("mount the cgroups"))?;
+                mount_cgroups_v1(&mount.target, mount.access)
+                    .map_err(StartFailure::in_container_step("mount the cgroups"))?;
             }
         }
-        let masks = self.unlock_masks(&root);
+        let masks = self.make_masks_writable(&root);
         self.volumes.install(&root, &self.proc)?;
         for mask in masks {
-            tree::set(mask, tree::READ_ONLY, Extent::One).map_err(Failed::step("make the masked paths read-only"))?;
+            tree::set_attributes(mask, tree::READ_ONLY, MountScope::Single)
+                .map_err(StartFailure::in_container_step("make the masked paths read-only"))?;
         }
         // A failure is reported later, when the directory is entered.
-        drop(paths::target(&root, &self.command.working_directory, Kind::Directory));
+        drop(paths::open_or_create(&root, &self.command.working_directory, FileKind::Directory));
         if container.root_access == Access::ReadOnly {
-            tree::set(&root, tree::READ_ONLY, Extent::One).map_err(Failed::step("make the root read-only"))?;
+            tree::set_attributes(&root, tree::READ_ONLY, MountScope::Single)
+                .map_err(StartFailure::in_container_step("make the root read-only"))?;
         }
         Ok(())
     }
 
     /// Makes masked directories writable if a volume needs a mount point below them.
-    fn unlock_masks(&self, root: &OwnedFd) -> Vec<OwnedFd> {
-        let needed = |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);
-        let unlock = |path: &std::path::PathBuf| {
-            let mask = paths::locate(root, path, Resolve::Exact).ok()?;
+    fn make_masks_writable(&self, root: &OwnedFd) -> Vec<OwnedFd> {
+        let has_volume_below =
+            |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);
+        let remount_writable = |path: &std::path::PathBuf| {
+            let mask = paths::open_beneath(root, path, Resolve::NoSymlinks).ok()?;
             let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-            let is_directory = paths::kind(&mask).ok()? == Kind::Directory;
+            let is_directory = paths::file_kind(&mask).ok()? == FileKind::Directory;
             (is_directory && mount(NONE, path, NONE, flags, NONE).is_ok()).then_some(mask)
         };
-        self.container.masked_paths.iter().filter(needed).filter_map(unlock).collect()
+        self.container.masked_paths.iter().filter(has_volume_below).filter_map(remount_writable).collect()
     }
 }
 
 /// Sets `nodev` on `/dev`, because the container could create any device node there. Bind mounts replace the nodes that
 /// libcontainer created.
-fn restrict_dev(dev: Dev) -> io::Result<()> {
-    if dev == Dev::Mounted {
+fn restrict_dev(dev: DevSetup) -> io::Result<()> {
+    if dev == DevSetup::Unmanaged {
         return Ok(umount2("/dev", MntFlags::MNT_DETACH)?);
     }
     // This symlink points to a masked path.
     drop(fs::remove_file("/dev/kcore"));
-    tree::set(paths::open(Path::new("/dev"))?, tree::NO_DEVICES, Extent::One)
+    tree::set_attributes(paths::open(Path::new("/dev"))?, tree::NO_DEVICES, MountScope::Single)
 }
 
 /// Mounts each v1 hierarchy read-only. One that cannot be mounted is skipped, since programs tolerate a missing
@@ -172,8 +178,8 @@ fn mount_cgroups_v1(mount_point: &Path, access: Access) -> io::Result<()> {
 /// there, the task keeps the unnamed terminal.
 fn use_console() -> io::Result<()> {
     let terminal = io::stdin().as_fd().try_clone_to_owned().map(File::from)?.metadata()?;
-    let is_task_terminal = |found: &Metadata| (found.dev(), found.ino()) == (terminal.dev(), terminal.ino());
-    if !fs::symlink_metadata(CONSOLE).is_ok_and(|found| is_task_terminal(&found)) {
+    let is_task_terminal = |metadata: &Metadata| (metadata.dev(), metadata.ino()) == (terminal.dev(), terminal.ino());
+    if !fs::symlink_metadata(CONSOLE).is_ok_and(|metadata| is_task_terminal(&metadata)) {
         return Ok(());
     }
     let flags = OFlag::O_NOCTTY | OFlag::O_NOFOLLOW;
@@ -186,19 +192,19 @@ fn use_console() -> io::Result<()> {
 }
 
 /// Forks. The parent stays as PID 1 to reap and forward signals, and the child returns to become the task.
-fn fork_task(container: &ContainerSpec) -> Result<(), Failed> {
+fn fork_task(container: &ContainerSpec) -> Result<(), StartFailure> {
     sys::block_signals();
-    match sys::fork(None).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
+    match sys::fork(None).map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
         sys::Fork::Child => {
-            sys::set_session();
-            sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))
+            sys::start_session();
+            sys::die_with_parent().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "parent death signal"))
         }
         sys::Fork::Parent(child) => {
             let _ = nix::sys::prctl::set_name(c"nomadd-init");
             // The executor waits until the child's exec closes the last copy of the socket.
             sys::close_from(3);
             // A task that may trace others could act through this process, so it keeps almost no privileges.
-            drop(privileges::restrict_init(container));
+            drop(privileges::install_init_seccomp_filter(container));
             drop(security::retain_only_cap_kill());
             security::set_undumpable();
             sys::exit_now(program::forward_signals_until_exit(child, SignalTarget::Child))
@@ -206,6 +212,6 @@ fn fork_task(container: &ContainerSpec) -> Result<(), Failed> {
     }
 }
 
-fn streams_failed(error: io::Error) -> Failed {
-    Failed::system(Stage::Fork, &error, "standard streams")
+fn stdio_error(error: io::Error) -> StartFailure {
+    StartFailure::from_io(Stage::Fork, &error, "standard streams")
 }

@@ -23,14 +23,16 @@ use std::rc::Rc;
 
 use nix::sched::{CloneFlags, unshare};
 use nomadd_executor::record::Record;
-use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::TaskSpec;
 use nomadd_executor::{CONTROL_FD, handshake, program, sys};
 
 use crate::volumes::Volumes;
 
 fn main() -> ExitCode {
-    let Some(socket) = sys::inherited(CONTROL_FD).map(UnixStream::from).filter(|it| it.local_addr().is_ok()) else {
+    let Some(socket) =
+        sys::take_inherited_fd(CONTROL_FD).map(UnixStream::from).filter(|stream| stream.local_addr().is_ok())
+    else {
         eprintln!("nomadd-launcher {} is started by nomadd, not by hand", env!("CARGO_PKG_VERSION"));
         return ExitCode::from(2);
     };
@@ -38,15 +40,17 @@ fn main() -> ExitCode {
     let socket = Rc::new(socket);
     match launch(&socket) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failed) => handshake::abort(&socket, &failed),
+        Err(failure) => handshake::abort(&socket, &failure),
     }
 }
 
-fn launch(socket: &Rc<UnixStream>) -> Result<(), Failed> {
-    let record = Record::receive(&**socket).map_err(|error| Failed::message(Stage::Spec, error))?;
-    let mut spec = TaskSpec::from_record(&record).map_err(|error| Failed::message(Stage::Spec, error))?;
+fn launch(socket: &Rc<UnixStream>) -> Result<(), StartFailure> {
+    let record = Record::receive(&**socket).map_err(|error| StartFailure::from_message(Stage::Spec, error))?;
+    let mut spec = TaskSpec::from_record(&record).map_err(|error| StartFailure::from_message(Stage::Spec, error))?;
     // Every mount from here on is in this namespace, which the kernel removes with its last process.
-    unshare(CloneFlags::CLONE_NEWNS).map_err(Into::into).map_err(Failed::step("create a mount namespace"))?;
+    unshare(CloneFlags::CLONE_NEWNS)
+        .map_err(Into::into)
+        .map_err(StartFailure::in_container_step("create a mount namespace"))?;
     match spec.container.take() {
         Some(container) => handshake::send_created(socket, container::create(*container, spec, socket)?),
         None => become_host_task(&spec, socket).map(|never| match never {}),
@@ -54,14 +58,15 @@ fn launch(socket: &Rc<UnixStream>) -> Result<(), Failed> {
 }
 
 /// Executes a task without a container, with mounts that only it and its children see.
-fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, Failed> {
-    let open = |path| paths::open(Path::new(path)).map_err(Failed::step(format_args!("open {path}")));
+fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, StartFailure> {
+    let open =
+        |path| paths::open(Path::new(path)).map_err(StartFailure::in_container_step(format_args!("open {path}")));
     let proc = open("/proc")?;
-    Volumes::collect(plan::for_host_task(&spec.mounts))?.install(&open("/")?, &proc)?;
+    Volumes::prepare(plan::for_host_task(&spec.mounts))?.install(&open("/")?, &proc)?;
     drop(proc);
     handshake::send_created(socket, nix::unistd::getpid().as_raw())?;
     handshake::await_start(socket)?;
-    program::limit(&spec.command)?;
+    program::apply_limits(&spec.command)?;
     program::switch_user(&spec.command)?;
     handshake::die_with_executor(socket)?;
     Err(program::execute(&spec.command, None))

@@ -14,9 +14,9 @@ use nix::errno::Errno;
 use nix::fcntl::readlinkat;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{SFlag, fstat};
-use nomadd_executor::sys::mount::Extent;
+use nomadd_executor::sys::mount::MountScope;
 
-use crate::paths::{self, in_proc};
+use crate::paths::{self, proc_fd_path};
 use crate::scratch::{self, NONE};
 
 /// Covers `directory` with a writable mirror and returns the mirror's root, which the caller makes read-only later.
@@ -30,19 +30,19 @@ pub fn cover(directory: &OwnedFd, staging: &Path) -> io::Result<OwnedFd> {
     fs::create_dir(staging)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), staging, Some("tmpfs"), flags, Some("mode=700"))?;
-    for entry in fs::read_dir(in_proc(directory))? {
+    for entry in fs::read_dir(proc_fd_path(directory))? {
         let name = entry?.file_name();
-        match paths::entry(directory, &name).and_then(|source| mirror_entry(&source, &staging.join(&name))) {
+        match paths::open_entry(directory, &name).and_then(|source| mirror_entry(&source, &staging.join(&name))) {
             // The host removed the entry in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }
     }
-    let original = fs::metadata(in_proc(directory))?;
+    let original = fs::metadata(proc_fd_path(directory))?;
     chown(staging, Some(original.uid()), Some(original.gid()))?;
     fs::set_permissions(staging, Permissions::from_mode(original.mode() & 0o7777))?;
     let mirror = paths::open(staging)?;
-    mount(Some(&in_proc(&mirror)), &in_proc(directory), NONE, MsFlags::MS_MOVE, NONE)?;
+    mount(Some(&proc_fd_path(&mirror)), &proc_fd_path(directory), NONE, MsFlags::MS_MOVE, NONE)?;
     Ok(mirror)
 }
 
@@ -57,7 +57,7 @@ fn mirror_entry(source: &OwnedFd, target: &Path) -> io::Result<()> {
     } else {
         File::create_new(target)?;
     }
-    scratch::bind(&in_proc(source), target, Extent::Below)
+    scratch::bind(&proc_fd_path(source), target, MountScope::Recursive)
 }
 
 /// Whether the mount that holds `directory` belongs to a peer group.

@@ -13,11 +13,11 @@ use nix::sys::stat::{self, Mode, SFlag};
 const MAX_LINKS: usize = 8;
 /// The maximum number of attempts at a lookup that races with a rename.
 const MAX_ATTEMPTS: usize = 64;
-const HANDLE: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC);
+const PATH_FD_FLAGS: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC);
 
 /// The file type of a mount point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FileKind {
     Directory,
     File,
 }
@@ -28,106 +28,106 @@ pub enum Resolve {
     /// The directory is the root: absolute links and `..` stay in it.
     InRoot,
     /// A link is rejected, and so is a path that leaves the directory.
-    Exact,
+    NoSymlinks,
 }
 
 /// Opens a path of the host with `O_PATH`.
 pub fn open(path: &Path) -> io::Result<OwnedFd> {
     // `O_DIRECTORY` triggers an automount.
-    match fcntl::open(path, HANDLE | OFlag::O_DIRECTORY, Mode::empty()) {
-        Err(Errno::ENOTDIR) => Ok(fcntl::open(path, HANDLE, Mode::empty())?),
+    match fcntl::open(path, PATH_FD_FLAGS | OFlag::O_DIRECTORY, Mode::empty()) {
+        Err(Errno::ENOTDIR) => Ok(fcntl::open(path, PATH_FD_FLAGS, Mode::empty())?),
         opened => Ok(opened?),
     }
 }
 
 /// Opens an entry of a directory with `O_PATH`, without following a symbolic link.
-pub fn entry(directory: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
-    Ok(fcntl::openat(directory, name, HANDLE | OFlag::O_NOFOLLOW, Mode::empty())?)
+pub fn open_entry(directory: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
+    Ok(fcntl::openat(directory, name, PATH_FD_FLAGS | OFlag::O_NOFOLLOW, Mode::empty())?)
 }
 
 /// The path by which `mount` reaches a descriptor, relative to `/proc`.
-pub fn in_proc(file: &OwnedFd) -> PathBuf {
+pub fn proc_fd_path(file: &OwnedFd) -> PathBuf {
     format!("self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// The kind of an open file.
-pub fn kind(file: &OwnedFd) -> io::Result<Kind> {
+pub fn file_kind(file: &OwnedFd) -> io::Result<FileKind> {
     let format = SFlag::from_bits_truncate(stat::fstat(file)?.st_mode) & SFlag::S_IFMT;
-    Ok(if format == SFlag::S_IFDIR { Kind::Directory } else { Kind::File })
+    Ok(if format == SFlag::S_IFDIR { FileKind::Directory } else { FileKind::File })
 }
 
 /// Opens a path beneath a directory with `O_PATH`, without following the magic links of `/proc`.
-pub fn locate(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<OwnedFd> {
+pub fn open_beneath(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<OwnedFd> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let relative = if relative.as_os_str().is_empty() { Path::new(".") } else { relative };
     let flags = match resolve {
         Resolve::InRoot => ResolveFlag::RESOLVE_IN_ROOT,
-        Resolve::Exact => ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS,
+        Resolve::NoSymlinks => ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS,
     };
-    let how = OpenHow::new().flags(HANDLE).resolve(flags | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let how = OpenHow::new().flags(PATH_FD_FLAGS).resolve(flags | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let mut attempts = (0..MAX_ATTEMPTS).map(|_| fcntl::openat2(directory, relative, how));
     Ok(attempts.find(|opened| !matches!(opened, Err(Errno::EAGAIN | Errno::EINTR))).unwrap_or(Err(Errno::EAGAIN))?)
 }
 
 /// Opens a path inside the root, creating it and its parents if missing. The target of a dangling symlink is created
 /// too, because images often link `/etc/resolv.conf` into an empty `/run`.
-pub fn target(root: &OwnedFd, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
-    mount_point(root, path, kind, &mut |_| Err(Errno::EROFS.into()))
+pub fn open_or_create(root: &OwnedFd, path: &Path, kind: FileKind) -> io::Result<OwnedFd> {
+    create_mount_point(root, path, kind, &mut |_| Err(Errno::EROFS.into()))
 }
 
 /// Replaces a read-only directory with a writable one and returns the replacement.
 pub type MakeWritable<'a> = dyn FnMut(&OwnedFd) -> io::Result<OwnedFd> + 'a;
 
-/// Like [`target`], but calls `make_writable` if the path must be created in a read-only directory.
-pub fn mount_point(
+/// Like [`open_or_create`], but calls `make_writable` if the path must be created in a read-only directory.
+pub fn create_mount_point(
     root: &OwnedFd,
     path: &Path,
-    kind: Kind,
+    kind: FileKind,
     make_writable: &mut MakeWritable<'_>,
 ) -> io::Result<OwnedFd> {
     create(root, path, kind, Resolve::InRoot, MAX_LINKS, make_writable)
 }
 
 /// Opens or creates a directory inside the root, rejecting any symlink in its path.
-pub fn exact_directory(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
-    create(root, path, Kind::Directory, Resolve::Exact, 0, &mut |_| Err(Errno::EROFS.into()))
+pub fn create_dir_no_symlinks(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    create(root, path, FileKind::Directory, Resolve::NoSymlinks, 0, &mut |_| Err(Errno::EROFS.into()))
 }
 
 fn create(
     root: &OwnedFd,
     path: &Path,
-    kind: Kind,
+    kind: FileKind,
     resolve: Resolve,
-    links: usize,
+    remaining_links: usize,
     make_writable: &mut MakeWritable<'_>,
 ) -> io::Result<OwnedFd> {
-    match locate(root, path, resolve) {
+    match open_beneath(root, path, resolve) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         found => return found,
     }
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::EINVAL)?;
-    let directory = create(root, parent, Kind::Directory, resolve, links, make_writable)?;
+    let directory = create(root, parent, FileKind::Directory, resolve, remaining_links, make_writable)?;
     if let Ok(link) = fcntl::readlinkat(&directory, name) {
         return create(
             root,
             &parent.join(link),
             kind,
             resolve,
-            links.checked_sub(1).ok_or(Errno::ELOOP)?,
+            remaining_links.checked_sub(1).ok_or(Errno::ELOOP)?,
             make_writable,
         );
     }
     let new_file = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let create_in = |directory: &OwnedFd| match kind {
-        Kind::Directory => stat::mkdirat(directory, name, Mode::from_bits_truncate(0o755)),
-        Kind::File => fcntl::openat(directory, name, new_file, Mode::from_bits_truncate(0o644)).map(drop),
+        FileKind::Directory => stat::mkdirat(directory, name, Mode::from_bits_truncate(0o755)),
+        FileKind::File => fcntl::openat(directory, name, new_file, Mode::from_bits_truncate(0o644)).map(drop),
     };
     let created = match create_in(&directory) {
         Err(Errno::EROFS) => create_in(&make_writable(&directory)?),
         created => created,
     };
     match created {
-        Ok(()) | Err(Errno::EEXIST) => locate(root, path, resolve),
+        Ok(()) | Err(Errno::EEXIST) => open_beneath(root, path, resolve),
         Err(error) => Err(error.into()),
     }
 }
@@ -150,14 +150,14 @@ mod tests {
             ("out", "../../../../out", "out"),
         ] {
             symlink(to, temp_dir.join("etc").join(link)).unwrap();
-            target(&root, &Path::new("/etc").join(link), Kind::File).unwrap();
+            open_or_create(&root, &Path::new("/etc").join(link), FileKind::File).unwrap();
             assert!(temp_dir.join(created).is_file(), "{created}");
         }
         symlink("/nowhere", temp_dir.join("var")).unwrap();
-        target(&root, Path::new("/var/lib/db"), Kind::Directory).unwrap();
+        open_or_create(&root, Path::new("/var/lib/db"), FileKind::Directory).unwrap();
         assert!(temp_dir.join("nowhere/lib/db").is_dir());
         symlink("circle", temp_dir.join("etc/circle")).unwrap();
-        assert!(target(&root, Path::new("/etc/circle"), Kind::File).is_err());
+        assert!(open_or_create(&root, Path::new("/etc/circle"), FileKind::File).is_err());
         fs::remove_dir_all(temp_dir).unwrap();
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 use nomadd_executor::container::{
-    Access, ContainerSpec, Dev, Mount, MountFlags, Privileged, Propagation, Recursion, Share, Source,
+    Access, ContainerSpec, DevSetup, Mount, MountFlags, NamespaceMode, PrivilegeMode, Propagation, Recursion, Source,
 };
 use nomadd_executor::sys::mount::{NO_DEVICES, NO_EXEC, NO_SUID, READ_ONLY};
 
@@ -18,7 +18,7 @@ const DEFAULT_DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev
 
 /// A fully resolved mount.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Planned {
+pub struct PlannedMount {
     pub mount: Mount,
     /// Mount attributes for the whole tree.
     pub attributes: u64,
@@ -27,65 +27,74 @@ pub struct Planned {
 }
 
 /// The mounts of a task without a container.
-pub fn for_host_task(mounts: &[Mount]) -> Vec<Planned> {
-    mounts.iter().map(|mount| planned(mount.clone(), 0, None)).collect()
+pub fn for_host_task(mounts: &[Mount]) -> Vec<PlannedMount> {
+    mounts.iter().map(|mount| plan_mount(mount.clone(), 0, None)).collect()
 }
 
 /// The mounts of a container, in order.
-pub fn for_container(container: &ContainerSpec) -> Vec<Planned> {
-    let devices = device_attribute(container);
+pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
+    let device_attributes = device_attribute(container);
     // A container that cannot mount has nothing to propagate. With shared propagation, the launcher's own mounts below
     // the volume would leak to the host.
     let bidirectional = (!container.capabilities.contains("CAP_SYS_ADMIN")).then_some(MsFlags::MS_SLAVE);
     let mut plan = Vec::new();
-    if container.namespaces.cgroup == Share::Host {
+    if container.namespaces.cgroup == NamespaceMode::Host {
         // Mounting cgroupfs in the host's cgroup namespace would reset the options of the host's mount, so bind it
         // instead.
         for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
-            let source = Source::Bind { path: CGROUP_ROOT.into(), recursion: Recursion::Below };
-            plan.push(planned(Mount { source, ..mount.clone() }, devices, None));
+            let source = Source::Bind { path: CGROUP_ROOT.into(), recursion: Recursion::Recursive };
+            plan.push(plan_mount(Mount { source, ..mount.clone() }, device_attributes, None));
         }
     }
-    if container.dev == Dev::Own {
-        if container.namespaces.ipc == Share::Host {
-            let shared = ["/dev/shm", "/dev/mqueue"].map(Path::new).into_iter().filter(|path| path.is_dir());
-            plan.extend(shared.map(|path| planned(non_recursive_bind(path, path, Access::ReadWrite), devices, None)));
+    if container.dev == DevSetup::Standard {
+        if container.namespaces.ipc == NamespaceMode::Host {
+            let ipc_directories = ["/dev/shm", "/dev/mqueue"].map(Path::new).into_iter().filter(|path| path.is_dir());
+            plan.extend(
+                ipc_directories
+                    .map(|path| plan_mount(non_recursive_bind(path, path, Access::ReadWrite), device_attributes, None)),
+            );
         }
         // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still lets
         // the device be written, but protects the host's node.
         let default = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
-        let configured = container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
-        let device =
-            |(host, target)| planned(non_recursive_bind(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
-        plan.extend(default.chain(configured).map(device));
+        let configured =
+            container.devices.iter().map(|plan_device| (plan_device.host.as_path(), plan_device.target.as_path()));
+        let plan_device =
+            |(host, target)| plan_mount(non_recursive_bind(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
+        plan.extend(default.chain(configured).map(plan_device));
     }
     let task_mounts =
-        container.mounts.iter().filter(|it| !matches!(it.source, Source::Proc | Source::Sysfs | Source::Cgroup));
-    plan.extend(task_mounts.map(|mount| planned(mount.clone(), devices, bidirectional)));
+        container.mounts.iter().filter(|entry| !matches!(entry.source, Source::Proc | Source::Sysfs | Source::Cgroup));
+    plan.extend(task_mounts.map(|mount| plan_mount(mount.clone(), device_attributes, bidirectional)));
     plan
 }
 
 /// Returns the mount attribute that blocks unconfigured device nodes. It replaces a device filter, which libcontainer
 /// supports on cgroup v2 only with libbpf.
 pub fn device_attribute(container: &ContainerSpec) -> u64 {
-    if container.privileged == Privileged::Yes { 0 } else { NO_DEVICES }
+    if container.privileged == PrivilegeMode::Privileged { 0 } else { NO_DEVICES }
 }
 
 fn non_recursive_bind(path: &Path, target: &Path, access: Access) -> Mount {
-    Mount { source: Source::Bind { path: path.into(), recursion: Recursion::Only }, ..Mount::bind("", target, access) }
+    Mount {
+        source: Source::Bind { path: path.into(), recursion: Recursion::NonRecursive },
+        ..Mount::bind("", target, access)
+    }
 }
 
-fn planned(mount: Mount, attributes: u64, bidirectional: Option<MsFlags>) -> Planned {
+fn plan_mount(mount: Mount, attributes: u64, bidirectional: Option<MsFlags>) -> PlannedMount {
     let MountFlags { nosuid, noexec } = mount.flags;
-    let wanted = [(mount.access == Access::ReadOnly, READ_ONLY), (nosuid, NO_SUID), (noexec, NO_EXEC)];
-    let attributes =
-        wanted.iter().filter(|(is_set, _)| *is_set).fold(attributes, |combined, (_, attribute)| combined | attribute);
+    let requested = [(mount.access == Access::ReadOnly, READ_ONLY), (nosuid, NO_SUID), (noexec, NO_EXEC)];
+    let attributes = requested
+        .iter()
+        .filter(|(is_set, _)| *is_set)
+        .fold(attributes, |combined, (_, attribute)| combined | attribute);
     let propagation = match mount.propagation {
         Propagation::Private => Some(MsFlags::MS_PRIVATE),
         Propagation::HostToTask => Some(MsFlags::MS_SLAVE),
         Propagation::Bidirectional => bidirectional,
     };
-    Planned { mount, attributes, propagation }
+    PlannedMount { mount, attributes, propagation }
 }
 
 #[cfg(test)]
@@ -93,12 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_devices_allow_devices_and_only_a_container_that_can_mount_stays_a_peer_of_the_host() {
+    fn volumes_are_nodev_and_bidirectional_propagation_requires_sys_admin() {
         let mut container = ContainerSpec::new("/r");
         let volume = Mount::bind("/srv", "/data", Access::ReadWrite);
         container.mounts.push(Mount { propagation: Propagation::Bidirectional, ..volume });
         let plan = for_container(&container);
-        let with_devices = plan.iter().filter(|it| it.attributes & NO_DEVICES == 0).map(|it| it.mount.target.as_path());
+        let with_devices =
+            plan.iter().filter(|entry| entry.attributes & NO_DEVICES == 0).map(|entry| entry.mount.target.as_path());
         assert_eq!(with_devices.collect::<Vec<_>>(), DEFAULT_DEVICES.map(Path::new));
         assert_eq!(plan.last().unwrap().propagation, Some(MsFlags::MS_SLAVE));
         container.capabilities.insert("CAP_SYS_ADMIN".into());

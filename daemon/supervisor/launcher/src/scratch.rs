@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nomadd_executor::sys::mount::{Extent, copy_path};
+use nomadd_executor::sys::mount::{MountScope, clone_tree};
 
 /// An omitted argument of `mount`.
 pub const NONE: Option<&str> = None;
@@ -17,16 +17,16 @@ pub const NONE: Option<&str> = None;
 pub const MOUNT_POINT: &str = "/proc/fs";
 
 /// The mounted tmpfs.
-pub struct Scratch(());
+pub struct ScratchTmpfs(());
 
-impl Scratch {
+impl ScratchTmpfs {
     /// Mounts an empty tmpfs. The process must have a private mount namespace.
     pub fn mount() -> io::Result<Self> {
-        propagate(Path::new("/proc"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
+        set_propagation(Path::new("/proc"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount(Some("tmpfs"), MOUNT_POINT, Some("tmpfs"), flags, Some("mode=700"))?;
         // This excludes it from a recursive bind of `/` or `/proc`.
-        propagate(Path::new(MOUNT_POINT), MsFlags::MS_UNBINDABLE)?;
+        set_propagation(Path::new(MOUNT_POINT), MsFlags::MS_UNBINDABLE)?;
         Ok(Self(()))
     }
 
@@ -39,22 +39,22 @@ impl Scratch {
     /// Detaches the tmpfs with its submounts and returns the tree. Afterwards, no mount change in this namespace
     /// propagates to the host.
     pub fn detach(self) -> io::Result<OwnedFd> {
-        propagate(Path::new(MOUNT_POINT), MsFlags::MS_PRIVATE)?;
-        let tree = copy_path(Path::new(MOUNT_POINT), Extent::Below)?;
+        set_propagation(Path::new(MOUNT_POINT), MsFlags::MS_PRIVATE)?;
+        let tree = clone_tree(Path::new(MOUNT_POINT), MountScope::Recursive)?;
         // This must come first: unmounting below a peer of a host's mount would unmount on the host as well.
-        propagate(Path::new("/"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
+        set_propagation(Path::new("/"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
         umount2(MOUNT_POINT, MntFlags::MNT_DETACH)?;
         Ok(tree)
     }
 }
 
 /// Changes the propagation of a mount.
-pub fn propagate(path: &Path, flags: MsFlags) -> io::Result<()> {
+pub fn set_propagation(path: &Path, flags: MsFlags) -> io::Result<()> {
     Ok(mount(NONE, path, NONE, flags, NONE)?)
 }
 
 /// Binds `source` to `target`.
-pub fn bind(source: &Path, target: &Path, extent: Extent) -> io::Result<()> {
-    let recursive = if extent == Extent::Below { MsFlags::MS_REC } else { MsFlags::empty() };
+pub fn bind(source: &Path, target: &Path, scope: MountScope) -> io::Result<()> {
+    let recursive = if scope == MountScope::Recursive { MsFlags::MS_REC } else { MsFlags::empty() };
     Ok(mount(Some(source), target, NONE, MsFlags::MS_BIND | recursive, NONE)?)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Controller, Disks, make_parent, plan};
+use super::{Controller, IoWeightSupport, create_parent, plan};
 use crate::spec::Limits;
 
 /// The mounted cgroup hierarchies.
@@ -13,13 +13,13 @@ pub struct Hierarchies {
     /// The root of the version 2 hierarchy.
     pub unified: Option<PathBuf>,
     /// The reason that the v2 hierarchy is not used, even if it is mounted.
-    pub(super) unified_reason: Option<String>,
+    pub(super) unified_unusable_reason: Option<String>,
     /// The controllers that the version 2 hierarchy has.
     pub(super) unified_controllers: BTreeSet<Controller>,
     /// The roots of version 1 hierarchies by controller.
     pub(super) v1: BTreeMap<Controller, PathBuf>,
     /// The root of the v1 `cpuacct` hierarchy, which is only needed without v2.
-    pub(super) accounting: Option<PathBuf>,
+    pub(super) cpuacct: Option<PathBuf>,
     /// The root of systemd's named v1 hierarchy. systemd uses v2 instead where that is mounted.
     pub(super) systemd: Option<PathBuf>,
 }
@@ -42,7 +42,7 @@ impl Hierarchies {
 
     /// Parses `/proc/mounts`. `controllers` returns the content of `cgroup.controllers` at a root.
     pub fn parse(mounts: &str, controllers: impl Fn(&Path) -> String) -> Self {
-        let mut found = Self::default();
+        let mut hierarchies = Self::default();
         for line in mounts.lines() {
             let mut fields = line.split(' ').skip(1);
             let (Some(path), Some(kind), Some(options)) = (fields.next(), fields.next(), fields.next()) else {
@@ -51,29 +51,30 @@ impl Hierarchies {
             // The kernel writes a space in a path as \040; no host mounts its cgroups there.
             let path = PathBuf::from(path);
             match kind {
-                "cgroup2" if found.unified.is_none() => {
+                "cgroup2" if hierarchies.unified.is_none() => {
                     let text = controllers(&path);
-                    let has = |controller: &Controller| text.split_ascii_whitespace().any(|c| c == controller.as_str());
-                    found.unified_controllers = Controller::ALL.into_iter().filter(has).collect();
-                    found.unified = Some(path);
+                    let is_available =
+                        |controller: &Controller| text.split_ascii_whitespace().any(|c| c == controller.as_str());
+                    hierarchies.unified_controllers = Controller::ALL.into_iter().filter(is_available).collect();
+                    hierarchies.unified = Some(path);
                 }
                 "cgroup" => {
                     if options.split(',').any(|option| option == "cpuacct") {
-                        found.accounting.get_or_insert_with(|| path.clone());
+                        hierarchies.cpuacct.get_or_insert_with(|| path.clone());
                     }
                     if options.split(',').any(|option| option == "name=systemd") {
-                        found.systemd.get_or_insert_with(|| path.clone());
+                        hierarchies.systemd.get_or_insert_with(|| path.clone());
                     }
                     for controller in Controller::ALL {
                         if options.split(',').any(|option| option == controller.v1_name()) {
-                            found.v1.entry(controller).or_insert_with(|| path.clone());
+                            hierarchies.v1.entry(controller).or_insert_with(|| path.clone());
                         }
                     }
                 }
                 _ => {}
             }
         }
-        found
+        hierarchies
     }
 
     /// Returns a controller's hierarchy. A controller mounted on v1 is unavailable on v2.
@@ -96,7 +97,7 @@ impl Hierarchies {
 
     /// Returns the v1 CPU accounting root on hosts without v2, which always accounts CPU time.
     pub(super) fn cpu_accounting(&self) -> Option<&Path> {
-        if self.unified.is_some() { None } else { self.accounting.as_deref() }
+        if self.unified.is_some() { None } else { self.cpuacct.as_deref() }
     }
 
     /// Returns only the v1 cpuset hierarchy, if there is one. systemd does not manage it.
@@ -124,36 +125,38 @@ impl Hierarchies {
                 found.push((controller.v1_name().to_owned(), root.clone(), settings));
             }
         }
-        if let Some(root) = self.cpu_accounting().filter(|root| !found.iter().any(|(_, known, _)| known == root)) {
+        if let Some(root) =
+            self.cpu_accounting().filter(|root| !found.iter().any(|(_, existing_root, _)| existing_root == root))
+        {
             found.push(("cpuacct".to_owned(), root.to_owned(), Vec::new()));
         }
         found
     }
 
     /// Detects whether any disk honours I/O weights, through its scheduler or `io.cost`.
-    pub fn disks(&self) -> Disks {
+    pub fn detect_io_weight_support(&self) -> IoWeightSupport {
         let io_cost_qos = self.unified.as_ref().and_then(|root| fs::read_to_string(root.join("io.cost.qos")).ok());
         let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
         let mut schedulers = disks.filter_map(|disk| fs::read_to_string(disk.path().join("queue/scheduler")).ok());
-        let by_weight =
+        let supports_weights =
             io_cost_qos.is_some_and(|text| text.contains("enable=1")) || schedulers.any(|text| text.contains("[bfq]"));
-        if by_weight { Disks::Weighted } else { Disks::Unweighted }
+        if supports_weights { IoWeightSupport::Supported } else { IoWeightSupport::Unsupported }
     }
 
     /// Enables the controller for the children of `parent`, or returns why that is impossible.
     pub(super) fn prepare_controller(&self, controller: Controller, parent: &Path) -> Result<(), String> {
         match self.root_of(controller) {
-            None => Err(match &self.unified_reason {
+            None => Err(match &self.unified_unusable_reason {
                 Some(reason) => reason.clone(),
                 None => format!("this host has no {controller} controller"),
             }),
-            Some(ControllerRoot::V1(root)) => make_parent(root, parent),
+            Some(ControllerRoot::V1(root)) => create_parent(root, parent),
             Some(ControllerRoot::V2(root)) => {
                 let mut directory = root.to_owned();
                 let components = parent.components().map(|part| part.as_os_str());
                 // Include the parent itself, whose children are the tasks.
                 for part in components.map(Some).chain([None]) {
-                    enable(&directory, controller)?;
+                    enable_controller(&directory, controller)?;
                     directory.extend(part);
                 }
                 Ok(())
@@ -167,7 +170,7 @@ impl Hierarchies {
     }
 }
 
-fn enable(directory: &Path, controller: Controller) -> Result<(), String> {
+fn enable_controller(directory: &Path, controller: Controller) -> Result<(), String> {
     let file = directory.join("cgroup.subtree_control");
     let enabled = fs::read_to_string(&file).unwrap_or_default();
     if enabled.split_ascii_whitespace().any(|name| name == controller.as_str()) {
@@ -189,7 +192,7 @@ mod tests {
         cgroup2 /sys/fs/cgroup/unified cgroup2 rw,relatime 0 0\n";
 
     #[test]
-    fn controllers_are_found_in_version_1_and_the_rest_in_version_2() {
+    fn hybrid_host_uses_v1_controllers_and_v2_for_the_rest() {
         let found = Hierarchies::parse(HYBRID, |_| "hugetlb pids\n".to_owned());
         assert_eq!(found.root_of(Controller::Memory), Some(ControllerRoot::V1(Path::new("/sys/fs/cgroup/memory"))));
         assert_eq!(found.root_of(Controller::Cpu), Some(ControllerRoot::V1(Path::new("/sys/fs/cgroup/cpu,cpuacct"))));
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pure_version_2_host_has_all_in_one_place() {
+    fn pure_v2_host_has_all_controllers_in_one_hierarchy() {
         let mounts = "cgroup2 /sys/fs/cgroup cgroup2 rw,nsdelegate 0 0\n";
         let found = Hierarchies::parse(mounts, |_| "cpuset cpu io memory pids\n".to_owned());
         for controller in Controller::ALL {

@@ -17,13 +17,13 @@ use cgroups_rs::fs::pid::PidController;
 use cgroups_rs::fs::{Controller as _, MaxValue, Resources};
 
 use super::Controller;
-use super::plan::{bfq_weight, quota, weight};
-use crate::spec::{DiskUse, Limits};
+use super::plan::{bfq_weight, quota_and_period, shares_to_weight};
+use crate::spec::{DiskLimitKind, Limits};
 use crate::start::StartError;
 
 /// One controller of one cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ControllerTarget {
     pub controller: Controller,
     /// The root of the hierarchy.
     pub root: PathBuf,
@@ -32,53 +32,53 @@ pub struct Target {
     pub is_v2: bool,
 }
 
-impl Target {
+impl ControllerTarget {
     /// Writes the limits of this controller.
     pub fn apply(&self, limits: &Limits) -> Result<(), StartError> {
         let (directory, root, v2) = (self.directory.clone(), self.root.clone(), self.is_v2);
-        let written = match self.controller {
-            Controller::Memory => memory(&MemController::new(directory, root, v2), limits),
-            Controller::Cpu => cpu(&CpuController::new(directory, root, v2), limits),
-            Controller::Cpuset => cpuset(&CpuSetController::new(directory, root, v2), limits),
-            Controller::Io => disks(&BlkIoController::new(directory, root, v2), limits),
+        let result = match self.controller {
+            Controller::Memory => apply_memory(&MemController::new(directory, root, v2), limits),
+            Controller::Cpu => apply_cpu(&CpuController::new(directory, root, v2), limits),
+            Controller::Cpuset => apply_cpuset(&CpuSetController::new(directory, root, v2), limits),
+            Controller::Io => apply_io(&BlkIoController::new(directory, root, v2), limits),
             Controller::Pids => limits.pids.map_or(Ok(()), |pids| {
-                PidController::new(directory, root, v2).set_pid_max(MaxValue::Value(signed(pids)))
+                PidController::new(directory, root, v2).set_pid_max(MaxValue::Value(saturating_i64(pids)))
             }),
         };
-        written.map_err(|error| start_error(&self.directory, &error))
+        result.map_err(|error| start_error(&self.directory, &error))
     }
 }
 
-fn memory(controller: &MemController, limits: &Limits) -> Result<(), Error> {
-    if let Some(hard) = limits.hard_memory() {
-        controller.set_limit(signed(hard))?;
+fn apply_memory(controller: &MemController, limits: &Limits) -> Result<(), Error> {
+    if let Some(hard) = limits.hard_memory_limit() {
+        controller.set_limit(saturating_i64(hard))?;
         // Swap would let a task exceed its memory. Version 1 limits the sum of both; a kernel without swap accounting
         // has no such file.
-        drop(controller.set_memswap_limit(if controller.v2() { 0 } else { signed(hard) }));
+        drop(controller.set_memswap_limit(if controller.v2() { 0 } else { saturating_i64(hard) }));
         drop(controller.set_swappiness(0));
     }
-    if let Some(reserved) = limits.memory_bytes.filter(|reserved| limits.hard_memory() != Some(*reserved)) {
-        drop(controller.set_soft_limit(signed(reserved)));
+    if let Some(reserved) = limits.memory_bytes.filter(|reserved| limits.hard_memory_limit() != Some(*reserved)) {
+        drop(controller.set_soft_limit(saturating_i64(reserved)));
     }
     Ok(())
 }
 
-fn cpu(controller: &CpuController, limits: &Limits) -> Result<(), Error> {
+fn apply_cpu(controller: &CpuController, limits: &Limits) -> Result<(), Error> {
     // cgroups-rs leaves the conversion of shares into a weight to its caller.
     match limits.cpu_shares {
         0 => {}
-        shares if controller.v2() => controller.set_shares(weight(shares))?,
+        shares if controller.v2() => controller.set_shares(shares_to_weight(shares))?,
         shares => controller.set_shares(shares.clamp(2, 262_144))?,
     }
-    if let Some((quota, period)) = quota(limits) {
+    if let Some((quota, period)) = quota_and_period(limits) {
         // The period comes first, since the kernel checks a quota against the parent's by their ratio.
         controller.set_cfs_period(period)?;
-        controller.set_cfs_quota(signed(quota))?;
+        controller.set_cfs_quota(saturating_i64(quota))?;
     }
     Ok(())
 }
 
-fn cpuset(controller: &CpuSetController, limits: &Limits) -> Result<(), Error> {
+fn apply_cpuset(controller: &CpuSetController, limits: &Limits) -> Result<(), Error> {
     let Some(cores) = &limits.cores else { return Ok(()) };
     controller.set_cpus(cores)?;
     if controller.v2() {
@@ -89,7 +89,7 @@ fn cpuset(controller: &CpuSetController, limits: &Limits) -> Result<(), Error> {
     controller.set_mems(Some(inherited.trim()).filter(|nodes| !nodes.is_empty()).unwrap_or("0"))
 }
 
-fn disks(controller: &BlkIoController, limits: &Limits) -> Result<(), Error> {
+fn apply_io(controller: &BlkIoController, limits: &Limits) -> Result<(), Error> {
     if let Some(weight) = limits.io_weight {
         // Which of these files exist depends on the disks' schedulers, and `apply` skips those that do not.
         let files: &[_] = match controller.v2() {
@@ -102,26 +102,26 @@ fn disks(controller: &BlkIoController, limits: &Limits) -> Result<(), Error> {
     }
     for limit in &limits.io {
         let throttle = match limit.kind {
-            DiskUse::ReadBytes => BlkIoController::throttle_read_bps_for_device,
-            DiskUse::WriteBytes => BlkIoController::throttle_write_bps_for_device,
-            DiskUse::Reads => BlkIoController::throttle_read_iops_for_device,
-            DiskUse::Writes => BlkIoController::throttle_write_iops_for_device,
+            DiskLimitKind::ReadBytes => BlkIoController::throttle_read_bps_for_device,
+            DiskLimitKind::WriteBytes => BlkIoController::throttle_write_bps_for_device,
+            DiskLimitKind::ReadOps => BlkIoController::throttle_read_iops_for_device,
+            DiskLimitKind::WriteOps => BlkIoController::throttle_write_iops_for_device,
         };
         throttle(controller, limit.disk.0.into(), limit.disk.1.into(), limit.max)?;
     }
     Ok(())
 }
 
-fn signed(value: u64) -> i64 {
+fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 fn start_error(directory: &Path, error: &Error) -> StartError {
-    let what = match error.kind() {
+    let context = match error.kind() {
         ErrorKind::WriteFailed(file, value) => format!("{} = {value}", directory.join(file).display()),
         _ => directory.display().to_string(),
     };
     let errno = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).and_then(io::Error::raw_os_error);
     let source = errno.map_or_else(|| io::Error::other(error.to_string()), io::Error::from_raw_os_error);
-    StartError::Cgroup { what, source }
+    StartError::Cgroup { setting: context, source }
 }

@@ -3,31 +3,31 @@
 use std::path::{Component, Path};
 
 use nomadd_executor::cgroup;
-use nomadd_executor::spec::{Cgroup, Need, Owner};
+use nomadd_executor::spec::{Cgroup, CgroupOwner, Requirement};
 
 use super::hierarchy::{ControllerRoot, Hierarchies};
-use super::limits::Target;
+use super::limits::ControllerTarget;
 use super::{CgroupError, Controller};
-use crate::spec::{CgroupOverride, DiskUse, Limits};
+use crate::spec::{CgroupOverride, DiskLimitKind, Limits};
 use crate::start::StartError;
 
 /// Files, values and whether they must be written.
-pub type Settings = Vec<(String, String, Need)>;
+pub type Settings = Vec<(String, String, Requirement)>;
 
 /// The cgroups of a task that are not systemd's.
 #[derive(Debug, Clone, Default)]
-pub struct Plan {
+pub struct CgroupPlan {
     /// The cgroups that the task joins.
     pub cgroups: Vec<Cgroup>,
-    targets: Vec<Target>,
+    targets: Vec<ControllerTarget>,
 }
 
-impl Plan {
+impl CgroupPlan {
     /// Creates the task's own cgroups, replacing any left by an earlier run, and writes their limits. Blocking.
     pub(crate) fn create(&self, limits: &Limits) -> Result<(), StartError> {
-        cgroup::create(&self.cgroups).map_err(|failed| StartError::Cgroup {
-            what: failed.what,
-            source: std::io::Error::from_raw_os_error(failed.errno),
+        cgroup::create(&self.cgroups).map_err(|failure| StartError::Cgroup {
+            setting: failure.context,
+            source: std::io::Error::from_raw_os_error(failure.errno),
         })?;
         self.targets.iter().try_for_each(|target| target.apply(limits))
     }
@@ -35,9 +35,9 @@ impl Plan {
 
 /// Plans a task's own cgroups. Only hierarchies that limit or account something are joined, because each adds 0.1 ms to
 /// the start. The v2 hierarchy is always joined, for `cgroup.kill`.
-pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Plan, CgroupError> {
+pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<CgroupPlan, CgroupError> {
     check_cores(limits)?;
-    let wanted = [
+    let controllers = [
         // Memory is always joined, to account the task's usage separately from the host's.
         (Controller::Memory, true),
         (Controller::Cpu, limits.cpu_shares > 0 || limits.cpu_quota.is_some()),
@@ -45,25 +45,25 @@ pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Resu
         (Controller::Cpuset, limits.cores.is_some()),
         (Controller::Pids, limits.pids.is_some()),
     ];
-    let target = |(controller, is_wanted): (Controller, bool)| {
-        let controller_root = hierarchies.root_of(controller).filter(|_| is_wanted)?;
+    let target = |(controller, is_needed): (Controller, bool)| {
+        let controller_root = hierarchies.root_of(controller).filter(|_| is_needed)?;
         let (ControllerRoot::V1(root) | ControllerRoot::V2(root)) = controller_root;
         let is_v2 = matches!(controller_root, ControllerRoot::V2(_));
-        Some(Target { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
+        Some(ControllerTarget { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
     };
-    let targets: Vec<_> = wanted.into_iter().filter_map(target).collect();
-    let always = hierarchies.unified.as_deref().into_iter().chain(hierarchies.cpu_accounting());
+    let targets: Vec<_> = controllers.into_iter().filter_map(target).collect();
+    let always_joined = hierarchies.unified.as_deref().into_iter().chain(hierarchies.cpu_accounting());
     let mut cgroups: Vec<Cgroup> = Vec::new();
-    for directory in always.chain(targets.iter().map(|target| &*target.root)).map(|root| root.join(name)) {
-        if !cgroups.iter().any(|known| known.directory == directory) {
-            cgroups.push(Cgroup { directory, owner: Owner::Task, settings: Vec::new() });
+    for directory in always_joined.chain(targets.iter().map(|target| &*target.root)).map(|root| root.join(name)) {
+        if !cgroups.iter().any(|cgroup| cgroup.directory == directory) {
+            cgroups.push(Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() });
         }
     }
-    Ok(Plan { cgroups, targets })
+    Ok(CgroupPlan { cgroups, targets })
 }
 
 /// Plans the cgroups that a job names. They must exist below the hierarchy roots.
-pub fn named(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Result<Plan, CgroupError> {
+pub fn for_override(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Result<CgroupPlan, CgroupError> {
     let existing = |root: Option<&Path>, cgroup: &str| {
         let error = |reason| CgroupError::Override { cgroup: cgroup.to_owned(), reason };
         let root = root.ok_or_else(|| error("is in a hierarchy that this host does not have"))?;
@@ -76,7 +76,7 @@ pub fn named(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Res
         if !directory.is_dir() {
             return Err(error("does not exist"));
         }
-        Ok(Cgroup { directory, owner: Owner::Others, settings: Vec::new() })
+        Ok(Cgroup { directory, owner: CgroupOwner::Shared, settings: Vec::new() })
     };
     let cgroups = match cgroup_override {
         CgroupOverride::V2(cgroup) => Ok(vec![existing(hierarchies.unified.as_deref(), cgroup)?]),
@@ -84,24 +84,24 @@ pub fn named(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Res
             .iter()
             .map(|(name, cgroup)| {
                 let controller = Controller::ALL.into_iter().find(|controller| controller.v1_name() == name);
-                let known = controller.and_then(|controller| hierarchies.v1.get(&controller));
+                let mounted_root = controller.and_then(|controller| hierarchies.v1.get(&controller));
                 // Other controllers, such as freezer and devices, are assumed at their conventional mount points.
                 let conventional_root = Path::new("/sys/fs/cgroup").join(name);
                 let is_simple_name = !name.is_empty() && !name.contains(['/', '.']);
-                let root = known
+                let root = mounted_root
                     .map(|root| root.as_path())
                     .or_else(|| (is_simple_name && conventional_root.is_dir()).then_some(&*conventional_root));
                 existing(root, cgroup)
             })
             .collect(),
     }?;
-    Ok(Plan { cgroups, targets: Vec::new() })
+    Ok(CgroupPlan { cgroups, targets: Vec::new() })
 }
 
 /// Rejects an invalid list of cores.
 pub fn check_cores(limits: &Limits) -> Result<(), CgroupError> {
     match &limits.cores {
-        Some(cores) if !is_list(cores) => Err(CgroupError::Cores(cores.clone())),
+        Some(cores) if !is_core_list(cores) => Err(CgroupError::Cores(cores.clone())),
         _ => Ok(()),
     }
 }
@@ -120,18 +120,19 @@ pub fn extra_v1_settings(controller: Controller, limits: &Limits) -> Settings {
 }
 
 /// The kernel's default CPU quota period, in microseconds.
-const PERIOD: u64 = 100_000;
+const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
 
 /// Returns the CPU quota and its period. The kernel's minimum quota is one millisecond.
-pub fn quota(limits: &Limits) -> Option<(u64, u64)> {
-    let period = limits.cpu_period.unwrap_or(PERIOD);
+pub fn quota_and_period(limits: &Limits) -> Option<(u64, u64)> {
+    let period = limits.cpu_period.unwrap_or(DEFAULT_CPU_PERIOD_US);
     limits.cpu_quota.map(|quota| ((quota.saturating_mul(period) / 1_000_000).max(1000), period))
 }
 
 fn cpu_v1(limits: &Limits) -> Settings {
     let shares = Some(limits.cpu_shares).filter(|shares| *shares > 0);
     let shares = shares.map(|shares| required("cpu.shares", shares.clamp(2, 262_144)));
-    let quota = quota(limits).map(|(quota, period)| [("cpu.cfs_period_us", period), ("cpu.cfs_quota_us", quota)]);
+    let quota =
+        quota_and_period(limits).map(|(quota, period)| [("cpu.cfs_period_us", period), ("cpu.cfs_quota_us", quota)]);
     let quota = quota.into_iter().flatten().map(|(file, value)| required(file, value));
     shares.into_iter().chain(quota).collect()
 }
@@ -143,52 +144,52 @@ pub fn bfq_weight(weight: u64) -> u64 {
 
 fn io_v1(limits: &Limits) -> Settings {
     let weight = limits.io_weight.map(|weight| optional("blkio.bfq.weight", bfq_weight(weight)));
-    let max = limits.io.iter().map(|limit| {
+    let throttles = limits.io.iter().map(|limit| {
         let file = match limit.kind {
-            DiskUse::ReadBytes => "blkio.throttle.read_bps_device",
-            DiskUse::WriteBytes => "blkio.throttle.write_bps_device",
-            DiskUse::Reads => "blkio.throttle.read_iops_device",
-            DiskUse::Writes => "blkio.throttle.write_iops_device",
+            DiskLimitKind::ReadBytes => "blkio.throttle.read_bps_device",
+            DiskLimitKind::WriteBytes => "blkio.throttle.write_bps_device",
+            DiskLimitKind::ReadOps => "blkio.throttle.read_iops_device",
+            DiskLimitKind::WriteOps => "blkio.throttle.write_iops_device",
         };
         let (major, minor) = limit.disk;
         required(file, format_args!("{major}:{minor} {}", limit.max))
     });
-    weight.into_iter().chain(max).collect()
+    weight.into_iter().chain(throttles).collect()
 }
 
 fn memory_v1(limits: &Limits) -> Settings {
     let mut settings = Vec::new();
-    if let Some(hard) = limits.hard_memory() {
+    if let Some(hard) = limits.hard_memory_limit() {
         settings.push(required("memory.limit_in_bytes", hard));
         // Swap would let a task exceed its memory; kernels without swap accounting lack the file.
         settings.push(optional("memory.memsw.limit_in_bytes", hard));
         settings.push(optional("memory.swappiness", 0));
     }
-    if let Some(reserved) = limits.memory_bytes.filter(|reserved| limits.hard_memory() != Some(*reserved)) {
+    if let Some(reserved) = limits.memory_bytes.filter(|reserved| limits.hard_memory_limit() != Some(*reserved)) {
         settings.push(optional("memory.soft_limit_in_bytes", reserved));
     }
     settings
 }
 
 /// Version 1 shares (2 … 262144) as a version 2 weight (1 … 10000), linearly.
-pub fn weight(shares: u64) -> u64 {
+pub fn shares_to_weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9_999 / 262_142
 }
 
-fn is_list(cores: &str) -> bool {
-    let number = |text: &str| !text.is_empty() && text.len() < 7 && text.bytes().all(|byte| byte.is_ascii_digit());
+fn is_core_list(cores: &str) -> bool {
+    let is_number = |text: &str| !text.is_empty() && text.len() < 7 && text.bytes().all(|byte| byte.is_ascii_digit());
     cores.split(',').all(|part| match part.split_once('-') {
-        None => number(part),
-        Some((first, last)) => number(first) && number(last),
+        None => is_number(part),
+        Some((first, last)) => is_number(first) && is_number(last),
     })
 }
 
-fn required(file: &str, value: impl ToString) -> (String, String, Need) {
-    (file.to_owned(), value.to_string(), Need::Required)
+fn required(file: &str, value: impl ToString) -> (String, String, Requirement) {
+    (file.to_owned(), value.to_string(), Requirement::Required)
 }
 
-fn optional(file: &str, value: impl ToString) -> (String, String, Need) {
-    (file.to_owned(), value.to_string(), Need::Optional)
+fn optional(file: &str, value: impl ToString) -> (String, String, Requirement) {
+    (file.to_owned(), value.to_string(), Requirement::Optional)
 }
 
 #[cfg(test)]
@@ -200,10 +201,11 @@ mod tests {
     use crate::spec::DiskLimit;
 
     /// Creates the plan in ordinary directories, and compares the files that it writes.
-    fn check(mounts: &str, controllers: &str, limits: &Limits, expected: &[&str]) {
+    fn assert_written_files(mounts: &str, controllers: &str, limits: &Limits, expected: &[&str]) {
         let name = format!("nomadd-plan-{}-{:?}", std::process::id(), std::thread::current().id());
-        let top = std::env::temp_dir().join(name).display().to_string();
-        let hierarchies = Hierarchies::parse(&mounts.replace(" /c", &format!(" {top}/c")), |_| controllers.to_owned());
+        let temp_dir = std::env::temp_dir().join(name).display().to_string();
+        let hierarchies =
+            Hierarchies::parse(&mounts.replace(" /c", &format!(" {temp_dir}/c")), |_| controllers.to_owned());
         let mut lines = Vec::new();
         // A file keeps only the last value, so each limit of a disk is written in a run of its own.
         for limit in &limits.io {
@@ -220,9 +222,9 @@ mod tests {
             }
             for file in plan.cgroups.iter().flat_map(|cgroup| fs::read_dir(&cgroup.directory).unwrap()) {
                 let path = file.unwrap().path();
-                lines.push(format!("{}={}", path.display(), fs::read_to_string(&path).unwrap()).replace(&top, ""));
+                lines.push(format!("{}={}", path.display(), fs::read_to_string(&path).unwrap()).replace(&temp_dir, ""));
             }
-            fs::remove_dir_all(&top).unwrap();
+            fs::remove_dir_all(&temp_dir).unwrap();
         }
         let mut expected = expected.to_vec();
         expected.sort_unstable();
@@ -240,7 +242,7 @@ mod tests {
             pids: Some(9),
             cpu_quota: Some(1_500_000),
             io_weight: Some(1200),
-            io: [(DiskUse::ReadBytes, 5), (DiskUse::Writes, 6)]
+            io: [(DiskLimitKind::ReadBytes, 5), (DiskLimitKind::WriteOps, 6)]
                 .map(|(kind, max)| DiskLimit { path: "/".into(), disk: (8, 16), kind, max })
                 .into(),
             ..Limits::default()
@@ -248,10 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn version_1_limits_are_written_where_each_controller_is() {
+    fn v1_limits_are_written_to_each_controllers_hierarchy() {
         let mounts = "c /c/memory cgroup rw,memory 0 0\nc /c/cpu cgroup rw,cpu 0 0\nc /c/pids cgroup pids 0 0\n\
             c /c/cpuset cgroup rw,cpuset 0 0\nc /c/blkio cgroup rw,blkio 0 0\nc /c/unified cgroup2 rw 0 0\n";
-        check(
+        assert_written_files(
             mounts,
             "",
             &limits(),
@@ -275,7 +277,7 @@ mod tests {
 
     #[test]
     fn version_2_limits_are_written_in_one_directory_and_shares_become_a_weight() {
-        check(
+        assert_written_files(
             "c /c cgroup2 rw 0 0\n",
             "cpuset cpu io memory pids",
             &limits(),
@@ -293,12 +295,12 @@ mod tests {
                 "/c/nomad.slice/x/pids.max=9",
             ],
         );
-        assert_eq!([weight(1), weight(1024), weight(1 << 40)], [1, 39, 10_000]);
+        assert_eq!([shares_to_weight(1), shares_to_weight(1024), shares_to_weight(1 << 40)], [1, 39, 10_000]);
     }
 
     #[test]
-    fn a_limit_without_its_controller_is_left_out_and_other_hierarchies_are_not_joined() {
-        check(
+    fn skips_limits_without_a_controller_and_unneeded_hierarchies() {
+        assert_written_files(
             "c /c/cpu cgroup rw,cpu 0 0\nc /c/pids cgroup pids 0 0\n",
             "",
             &Limits { pids: None, cpu_quota: None, ..limits() },
@@ -307,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_cores_is_checked_before_the_kernel_sees_it() {
+    fn rejects_an_invalid_core_list() {
         let hierarchies = Hierarchies::default();
         for bad in ["", "a", "1-", "1,,2", "-1", "1 2", "99999999"] {
             let limits = Limits { cores: Some(bad.into()), ..Limits::default() };
@@ -316,9 +318,9 @@ mod tests {
     }
 
     #[test]
-    fn a_named_cgroup_never_leaves_its_hierarchy() {
+    fn cgroup_override_cannot_escape_its_hierarchy() {
         let hierarchies = Hierarchies::parse("c /proc cgroup2 rw 0 0\n", |_| String::new());
-        let plan_override = |cgroup: &str| named(&hierarchies, &CgroupOverride::V2(cgroup.into()));
+        let plan_override = |cgroup: &str| for_override(&hierarchies, &CgroupOverride::V2(cgroup.into()));
         for good in ["self", "/self", "/proc/self"] {
             assert_eq!(plan_override(good).unwrap().cgroups[0].directory, Path::new("/proc/self"), "{good}");
         }
@@ -326,6 +328,6 @@ mod tests {
             assert!(plan_override(bad).is_err(), "{bad}");
         }
         let v1 = CgroupOverride::V1(BTreeMap::from([("../x".to_owned(), "y".to_owned())]));
-        assert!(named(&hierarchies, &v1).is_err());
+        assert!(for_override(&hierarchies, &v1).is_err());
     }
 }

@@ -18,9 +18,9 @@ use super::TerminalSize;
 use crate::sys;
 
 /// The command's standard input. Shutting it down signals end of file, which is Ctrl-D on a terminal.
-pub type Input = Box<dyn AsyncWrite + Send + Unpin>;
+pub type ExecInput = Box<dyn AsyncWrite + Send + Unpin>;
 /// An output stream of the command.
-pub type Output = Box<dyn AsyncRead + Send + Unpin>;
+pub type ExecOutput = Box<dyn AsyncRead + Send + Unpin>;
 
 /// The exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,11 +35,11 @@ pub struct ExecExit {
 /// command.
 pub struct ExecSession {
     /// Standard input.
-    pub stdin: Input,
+    pub stdin: ExecInput,
     /// Standard output. With a terminal, it includes standard error.
-    pub stdout: Output,
+    pub stdout: ExecOutput,
     /// Standard error. With a terminal, it is empty.
-    pub stderr: Output,
+    pub stderr: ExecOutput,
     /// The handle for resizing, signalling and waiting.
     pub control: ExecControl,
 }
@@ -78,8 +78,8 @@ impl ExecControl {
     /// Waits for the command to exit.
     pub async fn wait(&self) -> ExecExit {
         let mut exit = self.exit.clone();
-        let ended = exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit);
-        ended.unwrap_or(ExecExit { exit_code: -1, signal: 0 })
+        let status = exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit);
+        status.unwrap_or(ExecExit { exit_code: -1, signal: 0 })
     }
 }
 
@@ -93,7 +93,7 @@ impl Drop for ExecControl {
 }
 
 impl ExecSession {
-    pub(super) fn piped(
+    pub(super) fn with_pipes(
         pid: i32,
         exit: watch::Receiver<Option<ExecExit>>,
         stdin: pipe::Sender,
@@ -109,7 +109,7 @@ impl ExecSession {
         exit: watch::Receiver<Option<ExecExit>>,
         master: OwnedFd,
     ) -> io::Result<Self> {
-        let terminal = Arc::new(sys::watch(master)?);
+        let terminal = Arc::new(sys::register_async_fd(master)?);
         Ok(Self {
             stdin: Box::new(TerminalStream(Arc::clone(&terminal))),
             stdout: Box::new(TerminalStream(Arc::clone(&terminal))),

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Fd, Message, OwnedObjectPath, Variant, fdo};
 
-use super::manager::Manager;
+use super::manager::ServiceManager;
 
 /// The limit on concurrent calls. The bus fails a connection with more than 128 pending.
 const MAX_IN_FLIGHT: usize = 64;
@@ -25,10 +25,10 @@ const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(1600);
 
 const DESTINATION: &str = "org.freedesktop.systemd1";
-const MANAGER: &str = "/org/freedesktop/systemd1";
+const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
-const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
-const PEER: &str = "org.freedesktop.DBus.Peer";
+const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
+const PEER_INTERFACE: &str = "org.freedesktop.DBus.Peer";
 
 /// A failed call to systemd.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +65,8 @@ pub enum BusError {
 
 impl BusError {
     /// Returns whether systemd returned the error of this name.
-    pub fn is(&self, wanted: &str) -> bool {
-        matches!(self, Self::Refused { name, .. } if name.strip_prefix("org.freedesktop.systemd1.") == Some(wanted))
+    pub fn has_name(&self, error_name: &str) -> bool {
+        matches!(self, Self::Refused { name, .. } if name.strip_prefix("org.freedesktop.systemd1.") == Some(error_name))
     }
 
     fn from_zbus(method: &'static str, error: zbus::Error) -> Self {
@@ -98,36 +98,41 @@ impl BusError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attempts {
     /// There was only one attempt.
-    One,
+    Single,
     /// An earlier attempt got no response.
-    Several,
+    Retried,
 }
 
 /// A connection to systemd.
 pub struct Bus {
-    manager: Manager,
+    service_manager: ServiceManager,
     connection: Mutex<Option<Connection>>,
-    slots: Semaphore,
+    in_flight_permits: Semaphore,
     runtime: Runtime,
 }
 
 impl Bus {
     /// Connects, and queries systemd's version.
-    pub async fn connect(manager: &Manager, runtime: Runtime) -> Result<(Self, String), BusError> {
-        let manager = manager.clone();
-        let bus = Self { manager, connection: Mutex::new(None), slots: Semaphore::new(MAX_IN_FLIGHT), runtime };
+    pub async fn connect(service_manager: &ServiceManager, runtime: Runtime) -> Result<(Self, String), BusError> {
+        let service_manager = service_manager.clone();
+        let bus = Self {
+            service_manager,
+            connection: Mutex::new(None),
+            in_flight_permits: Semaphore::new(MAX_IN_FLIGHT),
+            runtime,
+        };
         let method = "Version";
         let body = (MANAGER_INTERFACE, method);
-        let response = bus.call_once(MANAGER, PROPERTIES, "Get", &body).await?;
+        let response = bus.call_once(MANAGER_PATH, PROPERTIES_INTERFACE, "Get", &body).await?;
         let body = response.body();
-        let version: Variant<'_> = body.deserialize().map_err(unreadable(method))?;
-        let version = String::try_from(version).map_err(|error| unreadable(method)(error))?;
+        let version: Variant<'_> = body.deserialize().map_err(invalid_response(method))?;
+        let version = String::try_from(version).map_err(|error| invalid_response(method)(error))?;
         Ok((bus, version))
     }
 
     /// Sends systemd a socket, as each task start does. The bus closes the connection if SELinux forbids that.
     pub async fn probe_fd_passing(&self, socket: &OwnedFd) -> Result<(), BusError> {
-        match self.call_once(MANAGER, PEER, "Ping", &(Fd::from(socket),)).await {
+        match self.call_once(MANAGER_PATH, PEER_INTERFACE, "Ping", &(Fd::from(socket),)).await {
             // An error from systemd proves that the socket arrived.
             Err(BusError::Refused { .. }) => Ok(()),
             response => response.map(drop),
@@ -136,24 +141,24 @@ impl Bus {
 
     /// Calls a method of systemd's manager, retrying with the same body until it gets a response or runs out of
     /// attempts.
-    pub async fn manager<B>(&self, method: &'static str, body: &B) -> (Result<Message, BusError>, Attempts)
+    pub async fn call_manager<B>(&self, method: &'static str, body: &B) -> (Result<Message, BusError>, Attempts)
     where
         B: Serialize + DynamicType + Sync,
     {
-        self.call(MANAGER, MANAGER_INTERFACE, method, body).await
+        self.call(MANAGER_PATH, MANAGER_INTERFACE, method, body).await
     }
 
     /// Reads a property of a unit.
-    pub async fn property(&self, unit: &str, interface: &str, name: &'static str) -> Result<Message, BusError> {
-        let path = self.unit(unit).await?;
-        self.call(&path, PROPERTIES, "Get", &(interface, name)).await.0
+    pub async fn get_property(&self, unit: &str, interface: &str, name: &'static str) -> Result<Message, BusError> {
+        let path = self.unit_path(unit).await?;
+        self.call(&path, PROPERTIES_INTERFACE, "Get", &(interface, name)).await.0
     }
 
     /// The object path of a unit that is loaded.
-    pub async fn unit(&self, unit: &str) -> Result<String, BusError> {
+    pub async fn unit_path(&self, unit: &str) -> Result<String, BusError> {
         let method = "GetUnit";
-        let response = self.manager(method, &(unit,)).await.0?;
-        let path: OwnedObjectPath = response.body().deserialize().map_err(unreadable(method))?;
+        let response = self.call_manager(method, &(unit,)).await.0?;
+        let path: OwnedObjectPath = response.body().deserialize().map_err(invalid_response(method))?;
         Ok(path.to_string())
     }
 
@@ -167,13 +172,13 @@ impl Bus {
     where
         B: Serialize + DynamicType + Sync,
     {
-        let (mut attempts, mut attempt) = (Attempts::One, 1);
+        let (mut attempts, mut attempt) = (Attempts::Single, 1);
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
         loop {
             match self.call_once(path, interface, method, body).await {
                 Err(error @ (BusError::Disconnected(_) | BusError::TimedOut { .. })) if attempt < MAX_ATTEMPTS => {
                     tracing::debug!(%error, method, attempt, "systemd does not respond; retrying");
-                    (attempts, attempt) = (Attempts::Several, attempt + 1);
+                    (attempts, attempt) = (Attempts::Retried, attempt + 1);
                     backoff.sleep().await;
                 }
                 result => return (result, attempts),
@@ -192,7 +197,7 @@ impl Bus {
         B: Serialize + DynamicType + Sync,
     {
         // The semaphore is never closed.
-        let _slot = self.slots.acquire().await;
+        let _permit = self.in_flight_permits.acquire().await;
         let connection = self.connection(method).await?;
         let call = connection.call_method(Some(DESTINATION), path, Some(interface), method, body);
         let response = timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| BusError::TimedOut { method })?;
@@ -211,15 +216,15 @@ impl Bus {
             return Ok(connection.clone());
         }
         let connecting = async {
-            match self.manager {
-                Manager::System => Connection::system().await,
-                Manager::User(_) => Connection::session().await,
+            match self.service_manager {
+                ServiceManager::System => Connection::system().await,
+                ServiceManager::User(_) => Connection::session().await,
             }
         };
-        let connected = timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| BusError::TimedOut { method })?;
-        let connected = connected.map_err(|error| BusError::Disconnected(Box::new(error)))?;
-        *cached = Some(connected.clone());
-        Ok(connected)
+        let new_connection = timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| BusError::TimedOut { method })?;
+        let new_connection = new_connection.map_err(|error| BusError::Disconnected(Box::new(error)))?;
+        *cached = Some(new_connection.clone());
+        Ok(new_connection)
     }
 
     /// Drops a broken connection so that the next call reconnects, unless another call has already replaced it.
@@ -233,6 +238,6 @@ impl Bus {
 }
 
 /// Converts a decoding error of a method's response.
-pub fn unreadable(method: &'static str) -> impl Fn(zbus::Error) -> BusError {
+pub fn invalid_response(method: &'static str) -> impl Fn(zbus::Error) -> BusError {
     move |error| BusError::InvalidResponse { method, source: Box::new(error) }
 }

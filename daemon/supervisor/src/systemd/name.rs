@@ -4,13 +4,13 @@
 //! `<job>.<group>.<task>.<alloc12>.<restart>.service`. Characters other than letters, digits and `_` become `_`, and
 //! each part is truncated to 40 bytes. The unit's description has the full names.
 
-use super::manager::Manager;
+use super::manager::ServiceManager;
 use crate::spec::{Labels, TaskHandleId};
 
 /// The longest part of a name, in bytes.
 const MAX_PART_BYTES: usize = 40;
 /// The number of hexadecimal digits of an allocation ID in its slice's name.
-const ALLOCATION: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 
 /// The parent slice of all tasks on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,18 +21,19 @@ impl ParentSlice {
     pub fn from_cgroup(parent: &str) -> Option<Self> {
         let parts: Vec<&str> = parent.trim_matches('/').split('/').collect();
         let stem = parts.last()?.strip_suffix(".slice")?;
-        let is_valid_word = |word: &str| {
-            !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b':')
+        let is_valid_segment = |segment: &str| {
+            !segment.is_empty()
+                && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b':')
         };
-        let words: Vec<&str> = stem.split('-').collect();
-        let ancestors = (1..=words.len()).map(|count| format!("{}.slice", words[..count].join("-")));
-        (words.iter().all(|word| is_valid_word(word)) && ancestors.eq(parts.iter().copied()))
+        let segments: Vec<&str> = stem.split('-').collect();
+        let ancestors = (1..=segments.len()).map(|count| format!("{}.slice", segments[..count].join("-")));
+        (segments.iter().all(|segment| is_valid_segment(segment)) && ancestors.eq(parts.iter().copied()))
             .then(|| Self(stem.to_owned()))
     }
 
     /// The slice of an allocation.
-    pub fn of_allocation(&self, allocation: &str) -> String {
-        format!("{}-{}.slice", self.0, short(allocation))
+    pub fn for_allocation(&self, allocation: &str) -> String {
+        format!("{}-{}.slice", self.0, short_id(allocation))
     }
 
     /// Returns the parent slice's unit name.
@@ -53,7 +54,7 @@ impl ParentSlice {
 
 /// Finds a process's service in its `/proc/PID/cgroup`. Returns `None` if it runs in a session or under another
 /// manager.
-pub fn own_service<'a>(cgroups: &'a str, manager: &Manager) -> Option<&'a str> {
+pub fn own_service<'a>(cgroups: &'a str, manager: &ServiceManager) -> Option<&'a str> {
     let path = cgroups.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
@@ -61,8 +62,8 @@ pub fn own_service<'a>(cgroups: &'a str, manager: &Manager) -> Option<&'a str> {
     })?;
     // A user's manager is itself a service, with its units below it.
     let path = match manager {
-        Manager::System => path,
-        Manager::User(_) => path.split_once(".service/")?.1,
+        ServiceManager::System => path,
+        ServiceManager::User(_) => path.split_once(".service/")?.1,
     };
     let unit = path.split('/').find(|part| !part.is_empty() && !part.ends_with(".slice"))?;
     (unit.ends_with(".service") && path.ends_with(unit)).then_some(unit)
@@ -70,37 +71,38 @@ pub fn own_service<'a>(cgroups: &'a str, manager: &Manager) -> Option<&'a str> {
 
 /// Returns the preferred unit name of a task and a fallback. The fallback distinguishes tasks whose preferred names
 /// collide, such as `a-b` and `a_b`.
-pub fn services(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
+pub fn service_names(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
     let name = |task: String| {
-        let (job, group, allocation) = (part(&labels.job), part(&labels.group), short(&id.allocation));
-        format!("{job}.{group}.{task}.{allocation}.{}.service", labels.restart)
+        let (job, group, allocation) =
+            (sanitize_part(&labels.job), sanitize_part(&labels.group), short_id(&id.allocation));
+        format!("{job}.{group}.{task}.{allocation}.{}.service", labels.restart_count)
     };
-    let preferred = part(&id.task);
-    let distinct = format!("{}_{:08x}", &preferred[..preferred.len().min(MAX_PART_BYTES - 9)], hash(&id.task));
-    [name(preferred), name(distinct)]
+    let preferred = sanitize_part(&id.task);
+    let fallback = format!("{}_{:08x}", &preferred[..preferred.len().min(MAX_PART_BYTES - 9)], hash(&id.task));
+    [name(preferred), name(fallback)]
 }
 
 /// The pattern that matches all task units.
-pub const PATTERN: &str = "*.*.*.*.*.service";
+pub const TASK_UNIT_PATTERN: &str = "*.*.*.*.*.service";
 
 /// Returns the pattern that matches one allocation's task units.
-pub fn pattern(allocation: &str) -> String {
-    format!("*.*.*.{}.*.service", short(allocation))
+pub fn allocation_unit_pattern(allocation: &str) -> String {
+    format!("*.*.*.{}.*.service", short_id(allocation))
 }
 
 /// Returns the short allocation ID in a task unit's name.
-pub fn allocation(unit: &str) -> Option<&str> {
+pub fn short_id_from_unit(unit: &str) -> Option<&str> {
     unit.rsplit('.').nth(2)
 }
 
-fn part(text: &str) -> String {
-    let safe = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '_' };
-    let part: String = text.chars().map(safe).take(MAX_PART_BYTES).collect();
+fn sanitize_part(text: &str) -> String {
+    let sanitize = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
+    let part: String = text.chars().map(sanitize).take(MAX_PART_BYTES).collect();
     if part.is_empty() { "_".to_owned() } else { part }
 }
 
-pub(crate) fn short(allocation: &str) -> String {
-    allocation.chars().filter(char::is_ascii_alphanumeric).take(ALLOCATION).collect()
+pub(crate) fn short_id(allocation: &str) -> String {
+    allocation.chars().filter(char::is_ascii_alphanumeric).take(SHORT_ID_LENGTH).collect()
 }
 
 /// FNV-1a, which is stable across releases.
@@ -113,8 +115,8 @@ mod tests {
     use super::*;
 
     fn names(job: &str, task: &str) -> [String; 2] {
-        let labels = Labels { job: job.into(), group: "g".into(), restart: 3, ..Labels::default() };
-        services(&TaskHandleId::new("0a1b2c3d-1111-2222-3333-444455556666", task), &labels)
+        let labels = Labels { job: job.into(), group: "g".into(), restart_count: 3, ..Labels::default() };
+        service_names(&TaskHandleId::new("0a1b2c3d-1111-2222-3333-444455556666", task), &labels)
     }
 
     #[test]
@@ -130,43 +132,44 @@ mod tests {
     }
 
     #[test]
-    fn the_units_of_an_allocation_are_found_by_its_part_of_their_names() {
-        assert_eq!(pattern("0a1b2c3d-1111-2222-3333-444455556666"), "*.*.*.0a1b2c3d1111.*.service");
+    fn allocation_pattern_contains_the_short_id() {
+        assert_eq!(allocation_unit_pattern("0a1b2c3d-1111-2222-3333-444455556666"), "*.*.*.0a1b2c3d1111.*.service");
     }
 
     #[test]
-    fn an_ordinary_users_agent_is_a_service_below_that_users_manager() {
-        let service_of = |path: &str| own_service(path, &Manager::User("/run/user/1000".into())).map(str::to_owned);
+    fn finds_the_agents_service_under_a_user_manager() {
+        let service_of =
+            |path: &str| own_service(path, &ServiceManager::User("/run/user/1000".into())).map(str::to_owned);
         let user_cgroup = "0::/user.slice/user-1000.slice/user@1000.service/app.slice/nomadd-user.service\n";
         assert_eq!(service_of(user_cgroup).as_deref(), Some("nomadd-user.service"));
         assert_eq!(service_of("0::/user.slice/user-1000.slice/session-3.scope\n"), None);
     }
 
     #[test]
-    fn tasks_whose_usual_names_are_the_same_differ_in_the_second() {
-        for (one, other) in [("a-b", "a_b"), ("ж", "щ"), (&*"x".repeat(300), &*"x".repeat(299))] {
-            let (one, other) = (names("j", one), names("j", other));
-            assert_eq!(one[0], other[0]);
-            assert_ne!(one[1], other[1]);
-            assert_ne!(one[0], one[1]);
+    fn colliding_preferred_names_have_distinct_fallbacks() {
+        for (left, right) in [("a-b", "a_b"), ("ж", "щ"), (&*"x".repeat(300), &*"x".repeat(299))] {
+            let (left, right) = (names("j", left), names("j", right));
+            assert_eq!(left[0], right[0]);
+            assert_ne!(left[1], right[1]);
+            assert_ne!(left[0], left[1]);
         }
     }
 
     #[test]
     fn the_agent_finds_its_own_service_but_not_an_enclosing_one() {
-        assert_eq!(own_service("0::/system.slice/nomadd.service\n", &Manager::System), Some("nomadd.service"));
+        assert_eq!(own_service("0::/system.slice/nomadd.service\n", &ServiceManager::System), Some("nomadd.service"));
         let hybrid = "5:memory:/system.slice/x.service\n1:name=systemd:/system.slice/nomadd.service\n0::/\n";
-        assert_eq!(own_service(hybrid, &Manager::System), Some("nomadd.service"));
+        assert_eq!(own_service(hybrid, &ServiceManager::System), Some("nomadd.service"));
         for other in ["/user.slice/user-0.slice/session-1.scope", "/user.slice/user@0.service/app.slice/x.service", "/"]
         {
-            assert_eq!(own_service(&format!("0::{other}\n"), &Manager::System), None, "{other}");
+            assert_eq!(own_service(&format!("0::{other}\n"), &ServiceManager::System), None, "{other}");
         }
     }
 
     #[test]
-    fn a_parent_is_a_slice_at_its_own_place() {
+    fn parent_must_be_a_slice_at_its_canonical_path() {
         let slice =
-            |parent: &str| ParentSlice::from_cgroup(parent).map(|slice| slice.of_allocation("0a1b2c3d-1111-22"));
+            |parent: &str| ParentSlice::from_cgroup(parent).map(|slice| slice.for_allocation("0a1b2c3d-1111-22"));
         assert_eq!(slice("nomad.slice").as_deref(), Some("nomad-0a1b2c3d1111.slice"));
         assert_eq!(slice("/a.slice/a-b.slice/").as_deref(), Some("a-b-0a1b2c3d1111.slice"));
         for bad in ["nomad", "", "x/nomad.slice", "a-b.slice", "-.slice", ".slice", "a b.slice"] {

@@ -9,42 +9,42 @@ use std::time::Duration;
 use nomadd_executor::{DELEGATED_CONTROLLERS, UNIT_ARGUMENT};
 use zbus::{Fd, Variant};
 
-use super::manager::Manager;
+use super::manager::ServiceManager;
 use crate::executor_manager;
-use crate::spec::{DiskLimit, DiskUse, Labels, Limits, ProcessSpec, TaskHandleId, one_line};
+use crate::spec::{DiskLimit, DiskLimitKind, Labels, Limits, ProcessSpec, TaskHandleId, to_single_line};
 
 /// The time that systemd allows an executor beyond the kill timeout, to kill the task and write its exit file.
-const GRACE: Duration = Duration::from_secs(20);
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// One property and its value.
 pub type Property<'a> = (&'static str, Variant<'a>);
 
 /// The cgroup version of the memory and CPU controllers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
+pub enum CgroupVersion {
     /// Version 1, where systemd does not manage cpusets.
-    One,
+    Legacy,
     /// Version 2.
-    Two,
+    Unified,
 }
 
 /// A unit's slice and ordering.
 #[derive(Debug, Clone, Copy)]
-pub struct Placement<'a> {
+pub struct UnitPlacement<'a> {
     /// The slice of its allocation.
     pub slice: &'a str,
     /// The agent's service. At shutdown, systemd stops it before the unit, so that the agent can stop its tasks
     /// gracefully.
-    pub agent: Option<&'a str>,
+    pub agent_service: Option<&'a str>,
     /// Whether the host is shutting down.
-    pub host: Host,
+    pub host_state: HostState,
 }
 
 /// The host's state, which decides whether a unit can have default dependencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Host {
+pub enum HostState {
     /// The host is running.
-    Up,
+    Running,
     /// The host is shutting down, so only units without default dependencies can start (poststop tasks). The agent
     /// stops those.
     ShuttingDown,
@@ -53,17 +53,17 @@ pub enum Host {
 /// The properties of a task's unit.
 pub fn for_task<'a>(
     spec: &'a ProcessSpec,
-    manager: &Manager,
+    manager: &ServiceManager,
     executor: &'a Path,
-    placement: Placement<'a>,
-    version: Version,
+    placement: UnitPlacement<'a>,
+    version: CgroupVersion,
     control: &'a OwnedFd,
 ) -> Vec<Property<'a>> {
-    let Placement { slice, agent, host } = placement;
+    let UnitPlacement { slice, agent_service, host_state } = placement;
     let executor = executor.to_string_lossy().into_owned();
     let arguments =
         vec![executor_manager::executor_name(spec).to_owned(), UNIT_ARGUMENT.to_owned(), spec.id.to_string()];
-    let timeout = (spec.kill_timeout + GRACE).as_micros();
+    let timeout = (spec.kill_timeout + STOP_GRACE_PERIOD).as_micros();
     let mut properties: Vec<Property<'a>> = vec![
         ("Description", description(&spec.id, &spec.labels).into()),
         ("Slice", slice.into()),
@@ -86,34 +86,34 @@ pub fn for_task<'a>(
         // The executor creates the task's cgroup below the unit's. On cgroup v1 that needs no controller.
         (
             "DelegateControllers",
-            if version == Version::Two { DELEGATED_CONTROLLERS.to_vec() } else { Vec::new() }.into(),
+            if version == CgroupVersion::Unified { DELEGATED_CONTROLLERS.to_vec() } else { Vec::new() }.into(),
         ),
         ("MemoryAccounting", true.into()),
         ("TasksAccounting", true.into()),
         ("CPUAccounting", true.into()),
-        ("SyslogIdentifier", one_line(&spec.id.task).into()),
-        ("LogExtraFields", spec.labels.fields(&spec.id).into()),
+        ("SyslogIdentifier", to_single_line(&spec.id.task).into()),
+        ("LogExtraFields", spec.labels.journal_fields(&spec.id).into()),
         // journald still drops lines with an interval of 0.
         ("LogRateLimitIntervalUSec", 1_000_000_u64.into()),
         ("LogRateLimitBurst", 10_000_000_u32.into()),
     ];
-    if *manager == Manager::System {
+    if *manager == ServiceManager::System {
         // Some systemd releases fail on a delegated unit without a user. A user's manager has only its own user.
         properties.push(("User", "root".into()));
     }
-    match (host, agent) {
-        (Host::Up, Some(agent)) => properties.push(("Before", vec![agent].into())),
-        (Host::Up, None) => {}
+    match (host_state, agent_service) {
+        (HostState::Running, Some(agent_service)) => properties.push(("Before", vec![agent_service].into())),
+        (HostState::Running, None) => {}
         // The unit is not ordered before the agent either, or it would wait until the agent has stopped.
-        (Host::ShuttingDown, _) => properties.push(("DefaultDependencies", false.into())),
+        (HostState::ShuttingDown, _) => properties.push(("DefaultDependencies", false.into())),
     }
     if spec.cgroup_override.is_none() {
-        properties.extend(limits(&spec.limits, version));
+        properties.extend(limit_properties(&spec.limits, version));
     }
     properties
 }
 
-fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
+fn limit_properties(limits: &Limits, version: CgroupVersion) -> Vec<Property<'static>> {
     // The executor sets the niceness, so that it applies only to the task.
     let Limits {
         memory_bytes,
@@ -130,16 +130,16 @@ fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
         io,
     } = limits;
     let mut properties: Vec<Property<'static>> = Vec::new();
-    if let Some(hard) = limits.hard_memory() {
+    if let Some(hard) = limits.hard_memory_limit() {
         properties.push(("MemoryMax", hard.into()));
         properties.push(("MemorySwapMax", 0_u64.into()));
     }
-    if let Some(reserved) = memory_bytes.filter(|reserved| limits.hard_memory() != Some(*reserved))
-        && version == Version::Two
+    if let Some(reserved) = memory_bytes.filter(|reserved| limits.hard_memory_limit() != Some(*reserved))
+        && version == CgroupVersion::Unified
     {
         properties.push(("MemoryLow", reserved.into()));
     }
-    properties.extend(weight(*cpu_shares, version));
+    properties.extend(cpu_weight_property(*cpu_shares, version));
     if let Some(quota) = cpu_quota {
         properties.push(("CPUQuotaPerSecUSec", (*quota).into()));
         properties.extend(cpu_period.map(|period| ("CPUQuotaPeriodUSec", period.into())));
@@ -149,12 +149,12 @@ fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
     }
     match version {
         // systemd has no IOPS limits on v1. Accounting gives the unit a cgroup in which the executor writes them.
-        Version::One if !io.is_empty() => properties.push(("IOAccounting", true.into())),
-        Version::One => {}
-        Version::Two => properties.extend(io.iter().map(disk)),
+        CgroupVersion::Legacy if !io.is_empty() => properties.push(("IOAccounting", true.into())),
+        CgroupVersion::Legacy => {}
+        CgroupVersion::Unified => properties.extend(io.iter().map(disk_limit_property)),
     }
-    if let (Some(cores), Version::Two) = (cores, version) {
-        properties.push(("AllowedCPUs", mask(cores).into()));
+    if let (Some(cores), CgroupVersion::Unified) = (cores, version) {
+        properties.push(("AllowedCPUs", cpu_mask(cores).into()));
     }
     if let Some(pids) = pids {
         // Add one for the executor.
@@ -167,31 +167,31 @@ fn limits(limits: &Limits, version: Version) -> Vec<Property<'static>> {
 /// slice needs the allocation's total share.
 pub fn for_slice(limits: &Limits) -> Vec<Property<'static>> {
     // On both cgroup versions, 1024 MHz maps to the default weight of 100, which slices of earlier releases have.
-    weight(limits.allocation_shares, Version::One).into_iter().collect()
+    cpu_weight_property(limits.allocation_shares, CgroupVersion::Legacy).into_iter().collect()
 }
 
-fn weight(cpu_shares: u64, version: Version) -> Option<Property<'static>> {
+fn cpu_weight_property(cpu_shares: u64, version: CgroupVersion) -> Option<Property<'static>> {
     let weight = match version {
         // systemd maps a weight of 100 to 1024 shares.
-        Version::One => cpu_shares.saturating_mul(100) / 1024,
-        Version::Two => crate::cgroup::weight(cpu_shares),
+        CgroupVersion::Legacy => cpu_shares.saturating_mul(100) / 1024,
+        CgroupVersion::Unified => crate::cgroup::shares_to_weight(cpu_shares),
     };
     (cpu_shares > 0).then(|| ("CPUWeight", weight.clamp(1, 10_000).into()))
 }
 
 /// Returns the property for a disk limit. systemd resolves the path to the same disk as the agent does.
-fn disk(limit: &DiskLimit) -> Property<'static> {
+fn disk_limit_property(limit: &DiskLimit) -> Property<'static> {
     let name = match limit.kind {
-        DiskUse::ReadBytes => "IOReadBandwidthMax",
-        DiskUse::WriteBytes => "IOWriteBandwidthMax",
-        DiskUse::Reads => "IOReadIOPSMax",
-        DiskUse::Writes => "IOWriteIOPSMax",
+        DiskLimitKind::ReadBytes => "IOReadBandwidthMax",
+        DiskLimitKind::WriteBytes => "IOWriteBandwidthMax",
+        DiskLimitKind::ReadOps => "IOReadIOPSMax",
+        DiskLimitKind::WriteOps => "IOWriteIOPSMax",
     };
     (name, vec![(limit.path.to_string_lossy().into_owned(), limit.max)].into())
 }
 
 /// Converts a CPU list to a bit mask, lowest CPU first.
-fn mask(cores: &str) -> Vec<u8> {
+fn cpu_mask(cores: &str) -> Vec<u8> {
     let mut mask = Vec::new();
     for part in cores.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -208,20 +208,23 @@ fn mask(cores: &str) -> Vec<u8> {
 }
 
 fn description(id: &TaskHandleId, labels: &Labels) -> String {
-    let Labels { namespace, job, group, node_id: _, restart: _ } = labels;
-    one_line(&format!("nomadd: task {} of {job}.{group}, namespace {namespace}, allocation {}", id.task, id.allocation))
+    let Labels { namespace, job, group, node_id: _, restart_count: _ } = labels;
+    to_single_line(&format!(
+        "nomadd: task {} of {job}.{group}, namespace {namespace}, allocation {}",
+        id.task, id.allocation
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn names(version: Version, requested: &Limits) -> Vec<String> {
-        limits(requested, version).into_iter().map(|(name, value)| format!("{name}={value}")).collect()
+    fn formatted_properties(version: CgroupVersion, requested: &Limits) -> Vec<String> {
+        limit_properties(requested, version).into_iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     #[test]
-    fn limits_become_properties_as_the_hosts_cgroups_know_them() {
+    fn limits_map_to_the_properties_of_each_cgroup_version() {
         let requested = Limits {
             memory_bytes: Some(1000),
             memory_max_bytes: Some(3000),
@@ -232,11 +235,11 @@ mod tests {
             cpu_quota: Some(250_000),
             cpu_period: Some(50_000),
             io_weight: Some(50),
-            io: vec![DiskLimit { path: "/srv".into(), disk: (8, 0), kind: DiskUse::Writes, max: 7 }],
+            io: vec![DiskLimit { path: "/srv".into(), disk: (8, 0), kind: DiskLimitKind::WriteOps, max: 7 }],
             ..Limits::default()
         };
         assert_eq!(
-            names(Version::Two, &requested),
+            formatted_properties(CgroupVersion::Unified, &requested),
             [
                 "MemoryMax=uint64 3000",
                 "MemorySwapMax=uint64 0",
@@ -250,7 +253,7 @@ mod tests {
                 "TasksMax=uint64 10"
             ]
         );
-        let one = [
+        let expected_v1 = [
             "MemoryMax=uint64 3000",
             "MemorySwapMax=uint64 0",
             "CPUWeight=uint64 100",
@@ -260,16 +263,16 @@ mod tests {
             "IOAccounting=true",
             "TasksMax=uint64 10",
         ];
-        assert_eq!(names(Version::One, &requested), one);
+        assert_eq!(formatted_properties(CgroupVersion::Legacy, &requested), expected_v1);
         assert_eq!(for_slice(&requested), [("CPUWeight", 200_u64.into())]);
-        assert!(names(Version::Two, &Limits::default()).is_empty());
+        assert!(formatted_properties(CgroupVersion::Unified, &Limits::default()).is_empty());
     }
 
     #[test]
-    fn names_with_line_feeds_stay_on_their_line() {
+    fn control_characters_in_names_are_replaced() {
         let labels = Labels { job: "a\nExecStart=/bin/x".into(), ..Labels::default() };
         let id = TaskHandleId::new("id", "t\0");
         assert!(description(&id, &labels).contains("a ExecStart"));
-        assert!(labels.fields(&id).iter().all(|field| !field.contains(&b'\n') && !field.contains(&0)));
+        assert!(labels.journal_fields(&id).iter().all(|field| !field.contains(&b'\n') && !field.contains(&0)));
     }
 }

@@ -6,18 +6,18 @@ use std::fs;
 use std::time::Instant;
 
 use nomadd_runtime::Runtime;
-use nomadd_supervisor::{Adopted, Config, Limits, Supervisor, Systemd};
+use nomadd_supervisor::{AdoptOutcome, Config, Limits, Supervisor, Systemd};
 
 use crate::start::join_all;
-use crate::stop::executor_of;
-use crate::support::{Host, executor, wait_for_exit};
+use crate::stop::executor_pid;
+use crate::support::{TestHost, executor_path, wait_for_exit};
 
-fn print(name: &str, value: f64, unit: &str) {
+fn print_result(name: &str, value: f64, unit: &str) {
     println!("{name:<60} {value:>12.2} {unit}");
 }
 
 /// PSS and private dirty memory of a process, in KiB.
-fn memory(pid: i32) -> (f64, f64) {
+fn memory_kib(pid: i32) -> (f64, f64) {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
     let field = |key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key)).unwrap();
@@ -30,8 +30,8 @@ fn memory(pid: i32) -> (f64, f64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "prints figures, and needs a host booted with systemd"]
 async fn bench_units() {
-    let host = Host::new();
-    let config = Config { executor: Some(executor()), ..Config::default() };
+    let host = TestHost::new();
+    let config = Config { executor: Some(executor_path()), ..Config::default() };
     let systemd = Systemd::connect(&config, Runtime::real(2)).await.unwrap();
     let limits = Limits { memory_bytes: Some(64 << 20), cpu_shares: 100, ..Limits::default() };
     let spec = |task: &str, script: &str| {
@@ -39,35 +39,44 @@ async fn bench_units() {
         spec.limits = limits.clone();
         spec
     };
-    let mut starts = Vec::new();
+    let mut start_latencies = Vec::new();
     for number in 0..200 {
         let started_at = Instant::now();
         let handle = systemd.start(spec(&format!("s{number}"), "exec true")).await.unwrap();
-        starts.push(started_at.elapsed().as_secs_f64() * 1e3);
+        start_latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
         wait_for_exit(&handle).await;
         handle.destroy().await;
     }
-    starts.sort_by(f64::total_cmp);
-    print("unit: start to running, one at a time, p50", starts[100], "ms");
-    print("unit: start to running, one at a time, p99", starts[197], "ms");
+    start_latencies.sort_by(f64::total_cmp);
+    print_result("unit: start to running, one at a time, p50", start_latencies[100], "ms");
+    print_result("unit: start to running, one at a time, p99", start_latencies[197], "ms");
 
     let started_at = Instant::now();
     let specs = (0..200).map(|number| spec(&format!("m{number}"), "echo x; exec sleep 1000"));
     let handles = join_all(specs.map(|spec| async { systemd.start(spec).await.unwrap() })).await;
-    print("unit: 200 tasks started at once", 200.0 / started_at.elapsed().as_secs_f64(), "1/s");
-    let sums: Vec<_> = (0..200).map(|number| memory(executor_of(&host, &format!("m{number}")))).collect();
-    print("unit: executor, PSS, mean of 200", sums.iter().map(|sum| sum.0).sum::<f64>() / 200.0, "KiB");
+    print_result("unit: 200 tasks started at once", 200.0 / started_at.elapsed().as_secs_f64(), "1/s");
+    let memory_samples: Vec<_> =
+        (0..200).map(|number| memory_kib(executor_pid(&host, &format!("m{number}")))).collect();
+    print_result(
+        "unit: executor, PSS, mean of 200",
+        memory_samples.iter().map(|sample| sample.0).sum::<f64>() / 200.0,
+        "KiB",
+    );
     let started_at = Instant::now();
     let restarted_supervisor = Systemd::connect(&config, Runtime::real(2)).await.unwrap();
     for number in 0..200 {
         let task = format!("m{number}");
-        let adopted = restarted_supervisor.adopt(&Host::id(&task), &host.state(&task)).await.unwrap();
-        assert!(matches!(adopted, Adopted::Running(_)));
+        let adopted = restarted_supervisor.adopt(&TestHost::id(&task), &host.state_directory(&task)).await.unwrap();
+        assert!(matches!(adopted, AdoptOutcome::Running(_)));
     }
-    print("unit: 200 running tasks adopted by a restarted agent", started_at.elapsed().as_secs_f64() * 1e3, "ms");
+    print_result(
+        "unit: 200 running tasks adopted by a restarted agent",
+        started_at.elapsed().as_secs_f64() * 1e3,
+        "ms",
+    );
     let started_at = Instant::now();
     join_all(handles.iter().map(|handle| handle.destroy())).await;
-    print("unit: 200 running tasks destroyed", started_at.elapsed().as_secs_f64() * 1e3, "ms");
+    print_result("unit: 200 running tasks destroyed", started_at.elapsed().as_secs_f64() * 1e3, "ms");
 
     // No memory limit is set, because log files on a tmpfs would count against it.
     for (task, script, amount, unit) in [
@@ -77,7 +86,7 @@ async fn bench_units() {
         let started_at = Instant::now();
         let handle = systemd.start(host.spec(task, script)).await.unwrap();
         assert!(wait_for_exit(&handle).await.is_success());
-        print(
+        print_result(
             &format!("unit: log to files and journal, {task}"),
             amount / started_at.elapsed().as_secs_f64(),
             unit,
@@ -88,7 +97,7 @@ async fn bench_units() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "prints figures"]
 async fn bench() {
-    let host = Host::new();
+    let host = TestHost::new();
     let limits = Limits { memory_bytes: Some(64 << 20), cpu_shares: 100, ..Limits::default() };
     let spec = |task: &str, script: &str| {
         let mut spec = host.spec(task, script);
@@ -96,16 +105,16 @@ async fn bench() {
         spec
     };
 
-    let mut starts = Vec::new();
+    let mut start_latencies = Vec::new();
     for number in 0..300 {
         let started_at = Instant::now();
         let handle = host.direct.start(spec(&format!("s{number}"), "exec true")).await.unwrap();
-        starts.push(started_at.elapsed().as_secs_f64() * 1e3);
+        start_latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
         wait_for_exit(&handle).await;
     }
-    starts.sort_by(f64::total_cmp);
-    print("start to running, one at a time, p50", starts[150], "ms");
-    print("start to running, one at a time, p99", starts[297], "ms");
+    start_latencies.sort_by(f64::total_cmp);
+    print_result("start to running, one at a time, p50", start_latencies[150], "ms");
+    print_result("start to running, one at a time, p99", start_latencies[297], "ms");
 
     let started_at = Instant::now();
     let runs = (0..200).map(|number| {
@@ -117,23 +126,32 @@ async fn bench() {
         }
     });
     assert!(join_all(runs).await.iter().all(|status| status.is_success()));
-    print("200 x /bin/true, all started and exited", started_at.elapsed().as_secs_f64() * 1e3, "ms");
+    print_result("200 x /bin/true, all started and exited", started_at.elapsed().as_secs_f64() * 1e3, "ms");
 
     let mut handles = Vec::new();
     for number in 0..100 {
         handles.push(host.direct.start(spec(&format!("m{number}"), "echo x; exec sleep 1000")).await.unwrap());
     }
-    let sums: Vec<_> = (0..100).map(|number| memory(executor_of(&host, &format!("m{number}")))).collect();
-    print("executor of a running task, PSS, mean of 100", sums.iter().map(|sum| sum.0).sum::<f64>() / 100.0, "KiB");
-    print("executor of a running task, private dirty", sums.iter().map(|sum| sum.1).sum::<f64>() / 100.0, "KiB");
+    let memory_samples: Vec<_> =
+        (0..100).map(|number| memory_kib(executor_pid(&host, &format!("m{number}")))).collect();
+    print_result(
+        "executor of a running task, PSS, mean of 100",
+        memory_samples.iter().map(|sample| sample.0).sum::<f64>() / 100.0,
+        "KiB",
+    );
+    print_result(
+        "executor of a running task, private dirty",
+        memory_samples.iter().map(|sample| sample.1).sum::<f64>() / 100.0,
+        "KiB",
+    );
     let started_at = Instant::now();
     for handle in &handles {
         handle.stats().await.unwrap();
     }
-    print("one usage sample", started_at.elapsed().as_secs_f64() * 1e6 / 100.0, "us");
+    print_result("one usage sample", started_at.elapsed().as_secs_f64() * 1e6 / 100.0, "us");
     let started_at = Instant::now();
     join_all(handles.iter().map(|handle| handle.destroy())).await;
-    print("100 running tasks destroyed", started_at.elapsed().as_secs_f64() * 1e3, "ms");
+    print_result("100 running tasks destroyed", started_at.elapsed().as_secs_f64() * 1e3, "ms");
 
     let (lines, script) = (20_000_000.0, "exec seq 1 20000000");
     let started_at = Instant::now();
@@ -141,9 +159,9 @@ async fn bench() {
     let status = wait_for_exit(&handle).await;
     let seconds = started_at.elapsed().as_secs_f64();
     assert_eq!(status.log_loss.bytes, 0);
-    print("log, lines of 8 bytes (bound by the task, seq)", lines / seconds / 1e6, "M lines/s");
+    print_result("log, lines of 8 bytes (bound by the task, seq)", lines / seconds / 1e6, "M lines/s");
     let started_at = Instant::now();
     let handle = host.direct.start(spec("bytes", "exec head -c 4000000000 /dev/zero")).await.unwrap();
     wait_for_exit(&handle).await;
-    print("log, bytes in 10 MB files, 10 kept", 4000.0 / started_at.elapsed().as_secs_f64(), "MB/s");
+    print_result("log, bytes in 10 MB files, 10 kept", 4000.0 / started_at.elapsed().as_secs_f64(), "MB/s");
 }

@@ -11,19 +11,19 @@ use std::path::Path;
 
 use nomadd_executor::process::kill;
 use nomadd_supervisor::container::{
-    Access, ContainerSpec, ContainerUser, Device, Init, Instruction, Mount, Network, NewPrivileges, Pivot, Propagation,
-    Recursion, Seccomp, Share, Source,
+    Access, BpfInstruction, ContainerSpec, ContainerUser, Device, Init, Mount, NamespaceMode, Network, NewPrivileges,
+    Propagation, Recursion, RootSwitch, Seccomp, Source,
 };
-use nomadd_supervisor::{Adopted, ExecRequest, Limits, LossReason, ProcessSpec, Supervisor, TerminalSize, users};
+use nomadd_supervisor::{AdoptOutcome, ExecRequest, Limits, LossReason, ProcessSpec, Supervisor, TerminalSize, users};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
-use crate::stop::executor_of;
-use crate::support::{Host, alive, program, wait_for_exit, wait_until, with_timeout};
+use crate::stop::executor_pid;
+use crate::support::{TestHost, is_alive, wait_for_exit, wait_until, with_timeout, write_executable};
 
 /// Returns true and prints a notice if this host cannot create containers.
-fn skip() -> bool {
-    let is_unsupported = nomadd_supervisor::user_id() != 0 || !nomadd_supervisor::has_mount_api();
+fn skip_without_containers() -> bool {
+    let is_unsupported = nomadd_supervisor::effective_uid() != 0 || !nomadd_supervisor::has_mount_api();
     if is_unsupported {
         eprintln!("SKIPPED: containers need root and Linux 5.12");
     }
@@ -31,7 +31,12 @@ fn skip() -> bool {
 }
 
 /// Returns the specification of a shell in a root with the host's programs, adjusted by the given closure.
-fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> ProcessSpec {
+fn container_spec(
+    host: &TestHost,
+    task: &str,
+    script: &str,
+    configure: impl FnOnce(&mut ContainerSpec),
+) -> ProcessSpec {
     let root = host.temp_dir.join(format!("root-{task}"));
     fs::create_dir_all(&root).unwrap();
     fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).unwrap();
@@ -40,14 +45,14 @@ fn spec(host: &Host, task: &str, script: &str, change: impl FnOnce(&mut Containe
     {
         container.mounts.push(Mount::bind(path, path, Access::ReadOnly));
     }
-    change(&mut container);
+    configure(&mut container);
     let mut spec = host.spec(task, script);
     (spec.working_directory, spec.container) = ("/".into(), Some(Box::new(container)));
     spec
 }
 
-async fn run(host: &Host, script: &str, change: impl FnOnce(&mut ContainerSpec)) -> String {
-    let status = wait_for_exit(&host.direct.start(spec(host, "web", script, change)).await.unwrap()).await;
+async fn run_in_container(host: &TestHost, script: &str, configure: impl FnOnce(&mut ContainerSpec)) -> String {
+    let status = wait_for_exit(&host.direct.start(container_spec(host, "web", script, configure)).await.unwrap()).await;
     let (out, err) = (host.stdout("web"), host.log("web", nomadd_supervisor::logs::Stream::Stderr));
     fs::remove_dir_all(host.temp_dir.join("logs")).unwrap();
     fs::create_dir(host.temp_dir.join("logs")).unwrap();
@@ -58,13 +63,13 @@ async fn run(host: &Host, script: &str, change: impl FnOnce(&mut ContainerSpec))
 
 #[tokio::test]
 async fn a_container_sees_its_root_and_its_own_processes() {
-    if skip() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "echo $$; ls /; ls /proc | grep -c '^[0-9]'; grep -c . /proc/net/dev; ls /dev | tr '\\n' ' '; \
         touch /new /etc/x 2>/dev/null; [ -e /etc/x ] || echo read-only; echo y > /dev/null; head -c 3 /dev/zero | wc -c";
-    let out = run(&host, script, |_| ()).await;
+    let out = run_in_container(&host, script, |_| ()).await;
     let lines: Vec<_> = out.lines().collect();
     assert_eq!(lines[0], "1", "{out}");
     for name in ["bin", "dev", "etc", "proc", "sys", "usr"] {
@@ -82,20 +87,20 @@ async fn a_container_sees_its_root_and_its_own_processes() {
 }
 
 #[tokio::test]
-async fn capabilities_users_and_privileges_are_those_that_were_asked_for() {
-    if skip() {
+async fn capabilities_user_and_privileges_match_the_spec() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "grep -E '^(Cap(Eff|Bnd|Amb|Inh)|NoNewPrivs|Seccomp):' /proc/self/status; id -u; id -g; id -G";
-    let out = run(&host, script, |_| ()).await;
+    let out = run_in_container(&host, script, |_| ()).await;
     let defaults = "CapInh:\t0000000000000000\nCapEff:\t00000000a80405fb\nCapBnd:\t00000000a80405fb\nCapAmb:\t\
         0000000000000000\nNoNewPrivs:\t0\nSeccomp:\t0\n0\n0\n0\n";
     assert_eq!(out, defaults);
-    let out = run(&host, script, |container| {
+    let out = run_in_container(&host, script, |container| {
         container.user = ContainerUser { uid: 1, gid: 2, groups: vec![2, 5], is_dynamic: false };
         container.capabilities = ["CAP_NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()].into();
-        container.ambient = ["CAP_NET_BIND_SERVICE".to_owned()].into();
+        container.ambient_capabilities = ["CAP_NET_BIND_SERVICE".to_owned()].into();
         container.new_privileges = NewPrivileges::Deny;
         container.seccomp = Seccomp::Default;
     })
@@ -106,11 +111,11 @@ async fn capabilities_users_and_privileges_are_those_that_were_asked_for() {
 }
 
 #[tokio::test]
-async fn large_programs_work_under_the_filter() {
-    if skip() {
+async fn python_and_redis_work_under_the_default_seccomp_filter() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     // Exercise the kernel features that interpreters and databases need: threads, processes, sockets, timers and memory
     // maps.
     let script = r#"
@@ -132,7 +137,7 @@ END
 redis-server --port 0 --unixsocket /r.sock --save '' --appendonly no > /dev/null &
 until redis-cli -s /r.sock ping 2> /dev/null | grep -q PONG; do sleep 0.02; done
 redis-cli -s /r.sock set a b; redis-cli -s /r.sock bgsave > /dev/null; redis-cli -s /r.sock get a"#;
-    let out = run(&host, script, |container| {
+    let out = run_in_container(&host, script, |container| {
         container.seccomp = Seccomp::Default;
         container.new_privileges = NewPrivileges::Deny;
         container.namespaces.network = Network::None;
@@ -142,15 +147,15 @@ redis-cli -s /r.sock set a b; redis-cli -s /r.sock bgsave > /dev/null; redis-cli
 }
 
 #[tokio::test]
-async fn namespaces_can_be_shared_and_have_names_and_parameters_of_their_own() {
-    if skip() {
+async fn namespaces_can_be_shared_or_have_their_own_hostname_and_sysctls() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "hostname; cat /proc/sys/kernel/shmmni /proc/sys/net/ipv4/ip_forward; \
         cat /proc/sys/net/ipv4/ip_unprivileged_port_start /proc/sys/net/ipv4/ping_group_range; cat /sys/class/net/lo/flags; \
         ls /sys/class/net | wc -l; cat /proc/self/cgroup | grep -c ':/$'";
-    let out = run(&host, script, |container| {
+    let out = run_in_container(&host, script, |container| {
         container.hostname = Some("inside".into());
         container.namespaces.network = Network::None;
         container.sysctl = [("kernel.shmmni".to_owned(), "77".to_owned())].into();
@@ -162,10 +167,10 @@ async fn namespaces_can_be_shared_and_have_names_and_parameters_of_their_own() {
     assert!(out.starts_with("inside\n77\n1\n0\n5\t6\n0x9\n1\n"), "{out}");
     let host_namespace = |name: &str| fs::read_link(format!("/proc/self/ns/{name}")).unwrap().display().to_string();
     let script = "for n in pid ipc uts net mnt; do readlink /proc/self/ns/$n; done";
-    let out = run(&host, script, |container| {
-        container.namespaces.pid = Share::Host;
-        container.namespaces.ipc = Share::Host;
-        container.namespaces.uts = Share::Host;
+    let out = run_in_container(&host, script, |container| {
+        container.namespaces.pid = NamespaceMode::Host;
+        container.namespaces.ipc = NamespaceMode::Host;
+        container.namespaces.uts = NamespaceMode::Host;
     })
     .await;
     let lines: Vec<_> = out.lines().collect();
@@ -174,11 +179,11 @@ async fn namespaces_can_be_shared_and_have_names_and_parameters_of_their_own() {
 }
 
 #[tokio::test]
-async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
-    if skip() {
+async fn mounts_match_the_spec_and_symlinks_cannot_escape_the_root() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("sub")).unwrap();
     fs::write(data.join("file"), "text\n").unwrap();
@@ -194,7 +199,7 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
         df -k /t | tail -1 | awk '{print $2}'; ls /escape; echo x > /dev/shm/y && df -k /dev/shm | tail -1 | awk '{print $2}'; \
         ls /sys/firmware 2>/dev/null | wc -l; cat /proc/kcore | wc -c; echo 1 2>/dev/null > /proc/sys/vm/swappiness || echo kept";
     let bind = |path: &Path, target: &str, access| Mount::bind(path, target, access);
-    let change = |container: &mut ContainerSpec| {
+    let configure = |container: &mut ContainerSpec| {
         container.mounts.push(bind(&data, "/a", Access::ReadOnly));
         container.mounts.push(bind(&data, "/b", Access::ReadWrite));
         container.mounts.push(bind(&data.join("file"), "/one", Access::ReadOnly));
@@ -204,7 +209,7 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
         container.shm_size = 2 << 20;
     };
     // The symlink resolves inside the root, where its target is created. Nothing outside changes.
-    let out = run(&host, script, change).await;
+    let out = run_in_container(&host, script, configure).await;
     assert_eq!(out, "text\nro\ntext\n1770\n1024\naway\nfile\nnew\nsub\n2048\n0\n0\nkept\n");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     assert!(root.join(outside.strip_prefix("/").unwrap()).is_dir());
@@ -214,89 +219,89 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
     let beneath = |container: &mut ContainerSpec| {
         container.mounts.push(Mount { source, ..bind(Path::new("/"), "/c", Access::ReadOnly) });
     };
-    let error = with_timeout(host.direct.start(spec(&host, "web", "true", beneath))).await.unwrap_err();
-    assert!(error.chain().contains("data/away at /c"), "{}", error.chain());
+    let error = with_timeout(host.direct.start(container_spec(&host, "web", "true", beneath))).await.unwrap_err();
+    assert!(error.error_chain().contains("data/away at /c"), "{}", error.error_chain());
     assert!(!error.is_recoverable());
 }
 
 #[tokio::test]
 async fn a_job_can_mount_below_a_masked_path() {
-    if skip() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     fs::create_dir_all(host.temp_dir.join("root-web/hidden/secret")).unwrap();
-    let change = |container: &mut ContainerSpec| {
+    let configure = |container: &mut ContainerSpec| {
         container.masked_paths.push("/hidden".into());
         container.mounts.push(Mount::bind("/usr", "/hidden/usr", Access::ReadOnly));
     };
     let script = "ls /hidden; [ -e /hidden/usr/bin ] && echo there; touch /hidden/new 2>/dev/null || echo read-only";
-    assert_eq!(run(&host, script, change).await, "usr\nthere\nread-only\n");
+    assert_eq!(run_in_container(&host, script, configure).await, "usr\nthere\nread-only\n");
 }
 
 #[tokio::test]
-async fn a_read_only_root_a_device_and_a_working_directory_are_made() {
-    if skip() {
+async fn applies_read_only_root_devices_and_working_directory() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
-    let change = |container: &mut ContainerSpec| {
+    let host = TestHost::new();
+    let configure = |container: &mut ContainerSpec| {
         container.root_access = Access::ReadOnly;
         container.devices = vec![Device { host: "/dev/zero".into(), target: "/dev/nothing".into() }];
-        container.pivot = Pivot::Chroot;
+        container.pivot = RootSwitch::Chroot;
     };
     let script = "pwd; touch x 2>/dev/null || echo ro; head -c 2 /dev/nothing | wc -c";
-    let mut spec = spec(&host, "web", script, change);
+    let mut spec = container_spec(&host, "web", script, configure);
     spec.working_directory = "/srv/here".into();
     assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "/srv/here\nro\n2\n");
 }
 
-fn mount(arguments: &[&str]) {
+fn run_command(arguments: &[&str]) {
     assert!(std::process::Command::new(arguments[0]).args(&arguments[1..]).status().unwrap().success());
 }
 
 #[tokio::test]
-async fn later_mounts_pass_as_the_propagation_says() {
-    if skip() {
+async fn later_host_mounts_follow_the_propagation_mode() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
-    let (mount_point, late_mount) = (data.to_str().unwrap(), data.join("late"));
+    let (mount_point, host_mount) = (data.to_str().unwrap(), data.join("late"));
     // A shared mount, as on hosts with systemd.
-    mount(&["mount", "--bind", mount_point, mount_point]);
-    mount(&["mount", "--make-shared", mount_point]);
-    let change = |container: &mut ContainerSpec| {
+    run_command(&["mount", "--bind", mount_point, mount_point]);
+    run_command(&["mount", "--make-shared", mount_point]);
+    let configure = |container: &mut ContainerSpec| {
         for (target, propagation) in [("/s", Propagation::HostToTask), ("/p", Propagation::Private)] {
-            let source = Source::Bind { path: data.clone(), recursion: Recursion::Below };
+            let source = Source::Bind { path: data.clone(), recursion: Recursion::Recursive };
             container.mounts.push(Mount { propagation, source, ..Mount::bind("/", target, Access::ReadWrite) });
         }
     };
     let script = "while [ ! -e /s/late/come ]; do sleep 0.01; done; ls /p/late | wc -l";
-    let handle = host.direct.start(spec(&host, "web", script, change)).await.unwrap();
-    mount(&["mount", "-t", "tmpfs", "x", late_mount.to_str().unwrap()]);
-    fs::write(late_mount.join("come"), "").unwrap();
+    let handle = host.direct.start(container_spec(&host, "web", script, configure)).await.unwrap();
+    run_command(&["mount", "-t", "tmpfs", "x", host_mount.to_str().unwrap()]);
+    fs::write(host_mount.join("come"), "").unwrap();
     let status = wait_for_exit(&handle).await;
-    mount(&["umount", late_mount.to_str().unwrap()]);
-    mount(&["umount", mount_point]);
+    run_command(&["umount", host_mount.to_str().unwrap()]);
+    run_command(&["umount", mount_point]);
     assert!(status.is_success(), "{status:?}");
     assert_eq!(host.stdout("web"), "0\n");
 }
 
 #[tokio::test]
-async fn later_mounts_pass_to_and_from_a_process_of_the_host_as_the_propagation_says() {
-    if skip() {
+async fn later_mounts_of_a_task_without_a_container_follow_the_propagation_mode() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let data = host.temp_dir.join("data");
     fs::create_dir_all(data.join("late")).unwrap();
     fs::create_dir_all(data.join("own")).unwrap();
-    let (mount_point, late_mount, task_mount) = (data.to_str().unwrap(), data.join("late"), data.join("own"));
-    mount(&["mount", "--bind", mount_point, mount_point]);
-    mount(&["mount", "--make-shared", mount_point]);
+    let (mount_point, host_mount, task_mount) = (data.to_str().unwrap(), data.join("late"), data.join("own"));
+    run_command(&["mount", "--bind", mount_point, mount_point]);
+    run_command(&["mount", "--make-shared", mount_point]);
     let script = "while [ ! -e slave/late/come ]; do sleep 0.01; done; ls private/late | wc -l; \
         mount -t tmpfs x shared/own && touch shared/own/seen";
     let mut spec = host.spec("web", script);
@@ -306,25 +311,26 @@ async fn later_mounts_pass_to_and_from_a_process_of_the_host_as_the_propagation_
         spec.mounts.push(Mount { propagation, ..Mount::bind(&data, host.temp_dir.join(name), Access::ReadWrite) });
     }
     let handle = host.direct.start(spec).await.unwrap();
-    mount(&["mount", "-t", "tmpfs", "x", late_mount.to_str().unwrap()]);
-    fs::write(late_mount.join("come"), "").unwrap();
+    run_command(&["mount", "-t", "tmpfs", "x", host_mount.to_str().unwrap()]);
+    fs::write(host_mount.join("come"), "").unwrap();
     let status = wait_for_exit(&handle).await;
-    let is_seen = task_mount.join("seen").exists();
-    for path in [late_mount.to_str(), task_mount.to_str(), Some(mount_point)] {
-        mount(&["umount", path.unwrap()]);
+    let is_visible_on_host = task_mount.join("seen").exists();
+    for path in [host_mount.to_str(), task_mount.to_str(), Some(mount_point)] {
+        run_command(&["umount", path.unwrap()]);
     }
-    assert!(status.is_success() && is_seen, "{status:?}");
+    assert!(status.is_success() && is_visible_on_host, "{status:?}");
     assert_eq!(host.stdout("web"), "0\n");
 }
 
 #[tokio::test]
-async fn a_program_is_found_inside_and_one_that_is_not_there_is_named() {
-    if skip() {
+async fn program_is_resolved_inside_the_root_and_errors_name_it() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
-    let with = |program: &str| {
-        let mut spec = spec(&host, "web", "echo found", |container| container.search = vec!["/local".into()]);
+    let host = TestHost::new();
+    let spec_for = |program: &str| {
+        let mut spec =
+            container_spec(&host, "web", "echo found", |container| container.search_dirs = vec!["/local".into()]);
         spec.program = program.into();
         spec
     };
@@ -332,9 +338,9 @@ async fn a_program_is_found_inside_and_one_that_is_not_there_is_named() {
     fs::create_dir_all(&local).unwrap();
     symlink("/bin/sh", local.parent().unwrap().join("mine")).unwrap();
     fs::write(local.join("plain"), "x").unwrap();
-    program(&local.join("script"), b"#!/no/interpreter\n");
+    write_executable(&local.join("script"), b"#!/no/interpreter\n");
     for program in ["sh", "/bin/sh", "mine"] {
-        assert!(wait_for_exit(&host.direct.start(with(program)).await.unwrap()).await.is_success(), "{program}");
+        assert!(wait_for_exit(&host.direct.start(spec_for(program)).await.unwrap()).await.is_success(), "{program}");
     }
     for (program, expected) in [
         ("/no/such", "command \"/no/such\" not found inside the task's root"),
@@ -343,16 +349,16 @@ async fn a_program_is_found_inside_and_one_that_is_not_there_is_named() {
         ("folder", "/local/folder is not executable: it is a directory"),
         ("folder/script", "/local/folder/script cannot be executed: the interpreter or loader it names does not exist"),
     ] {
-        let error = host.start_error(with(program)).await;
-        assert_eq!((error.chain().as_str(), error.is_recoverable()), (expected, false));
+        let error = host.start_error(spec_for(program)).await;
+        assert_eq!((error.error_chain().as_str(), error.is_recoverable()), (expected, false));
     }
-    let mut spec = with("sh");
+    let mut spec = spec_for("sh");
     spec.container.as_mut().unwrap().root = "/no/such/root".into();
     let error = host.start_error(spec).await;
-    assert!(error.chain().starts_with("cannot open the root /no/such/root"), "{}", error.chain());
+    assert!(error.error_chain().starts_with("cannot open the root /no/such/root"), "{}", error.error_chain());
 }
 
-fn request(argv: &[&str], terminal: Option<TerminalSize>) -> ExecRequest {
+fn exec_request(argv: &[&str], terminal: Option<TerminalSize>) -> ExecRequest {
     ExecRequest {
         argv: argv.iter().map(|text| (*text).to_owned()).collect(),
         terminal,
@@ -363,27 +369,29 @@ fn request(argv: &[&str], terminal: Option<TerminalSize>) -> ExecRequest {
 }
 
 #[tokio::test]
-async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
-    if skip() {
+async fn exec_has_the_containers_privileges_also_after_an_agent_restart() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let nobody = users::lookup("nobody").unwrap();
-    let change = |container: &mut ContainerSpec| {
+    let configure = |container: &mut ContainerSpec| {
         container.user = ContainerUser { uid: nobody.uid, gid: nobody.gid, groups: Vec::new(), is_dynamic: false };
         container.hostname = Some("inside".into());
     };
-    let mut spec = spec(&host, "web", "echo up; while :; do sleep 0.1; done", change);
+    let mut spec = container_spec(&host, "web", "echo up; while :; do sleep 0.1; done", configure);
     spec.working_directory = "/work".into();
     let handle = host.direct.start(spec).await.unwrap();
     let script = "hostname; pwd; id -u; ls -d /root 2>/dev/null; tr '\\0' ' ' < /proc/1/cmdline; grep CapBnd /proc/self/status; \
         grep -c : /proc/self/cgroup; exit 5";
-    let again = host.restarted();
-    let Adopted::Running(adopted) = again.direct.adopt(&Host::id("web"), &host.state("web")).await.unwrap() else {
+    let restarted_host = host.restarted();
+    let AdoptOutcome::Running(adopted) =
+        restarted_host.direct.adopt(&TestHost::id("web"), &host.state_directory("web")).await.unwrap()
+    else {
         panic!("the task should be running");
     };
     for handle in [&handle, &adopted] {
-        let mut session = with_timeout(handle.exec(request(&["sh", "-c", script], None))).await.unwrap();
+        let mut session = with_timeout(handle.exec(exec_request(&["sh", "-c", script], None))).await.unwrap();
         let mut out = String::new();
         with_timeout(session.stdout.read_to_string(&mut out)).await.unwrap();
         let expected = format!("inside\n/work\n{}\nsh -c echo up", nobody.uid);
@@ -391,12 +399,12 @@ async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
         assert!(out.contains("00000000a80405fb"), "{out}");
         assert_eq!(with_timeout(session.control.wait()).await.exit_code, 5);
     }
-    let error = with_timeout(handle.exec(request(&["nosuch"], None))).await.unwrap_err();
+    let error = with_timeout(handle.exec(exec_request(&["nosuch"], None))).await.unwrap_err();
     assert!(error.to_string().contains("command \"nosuch\" not found inside"), "{error}");
     // A signal to the session reaches the command, which has a real terminal.
     let size = Some(TerminalSize { rows: 31, columns: 92 });
     let mut session =
-        with_timeout(handle.exec(request(&["sh", "-c", "tty && stty size; sleep 1000"], size))).await.unwrap();
+        with_timeout(handle.exec(exec_request(&["sh", "-c", "tty && stty size; sleep 1000"], size))).await.unwrap();
     let mut first = [0; 19];
     with_timeout(session.stdout.read_exact(&mut first)).await.unwrap();
     assert_eq!(&first, b"/dev/pts/0\r\n31 92\r\n", "the terminal has a name in the container");
@@ -405,109 +413,110 @@ async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
     assert_eq!(exit.exit_code, 128 + libc::SIGTERM);
     let pid = handle.pid().unwrap();
     with_timeout(adopted.destroy()).await;
-    assert!(!alive(pid));
+    assert!(!is_alive(pid));
 }
 
 #[tokio::test]
 async fn children_of_an_exec_command_exit_with_its_session() {
-    if skip() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     if host.skip_without_cgroups() {
         return;
     }
-    let handle = host.direct.start(spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
+    let handle = host.direct.start(container_spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
     let command = ["sh", "-c", "sleep 1000 & echo up; wait"];
-    let mut session = with_timeout(handle.exec(request(&command, None))).await.unwrap();
+    let mut session = with_timeout(handle.exec(exec_request(&command, None))).await.unwrap();
     with_timeout(session.stdout.read_exact(&mut [0; 3])).await.unwrap();
     drop(session);
-    wait_until("only the task runs", || host.members("web") == [handle.pid().unwrap()]).await;
+    wait_until("only the task runs", || host.member_pids("web") == [handle.pid().unwrap()]).await;
     with_timeout(handle.destroy()).await;
 }
 
 #[tokio::test]
-async fn a_small_init_passes_signals_on_and_reaps_and_a_task_as_init_ends_all() {
-    if skip() {
+async fn builtin_init_forwards_signals_and_killing_pid_1_kills_all_processes() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "(sleep 0.01 &); trap 'echo got; exit 4' TERM; echo $$; while :; do sleep 0.02; done";
-    let start = spec(&host, "web", script, |container| container.init = Init::Small);
+    let start = container_spec(&host, "web", script, |container| container.init = Init::Minimal);
     let handle = host.direct.start(start).await.unwrap();
     wait_until("the trap is set", || !host.stdout("web").is_empty()).await;
     handle.stop(libc::SIGTERM, std::time::Duration::from_secs(50)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.timed_out), (4, false), "{status:?}");
     assert_eq!(host.stdout("web"), "2\ngot\n");
-    let handle = host.direct.start(spec(&host, "two", "setsid sleep 1000 & exec sleep 1000", |_| ())).await.unwrap();
+    let handle =
+        host.direct.start(container_spec(&host, "two", "setsid sleep 1000 & exec sleep 1000", |_| ())).await.unwrap();
     handle.stop(libc::SIGTERM, std::time::Duration::from_millis(50)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal), (137, 9));
-    assert!(host.members("two").is_empty());
+    assert!(host.member_pids("two").is_empty());
 }
 
 #[tokio::test]
-async fn a_task_that_was_killed_with_its_executor_and_does_not_go_has_not_ended() {
-    if skip() {
+async fn a_stuck_task_whose_executor_died_is_not_reported_as_exited() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
-    let handle = host.direct.start(spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
+    let host = TestHost::new();
+    let handle = host.direct.start(container_spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
     let pid = handle.pid().unwrap().to_string();
     // A container's PID 1 cannot exit until all its other processes are reaped, and this one's parent is stopped.
     let mut nsenter = std::process::Command::new("nsenter");
     nsenter.args(["-t", &pid, "-p", "sh", "-c", "echo up; exec sleep 1000"]).stdout(std::process::Stdio::piped());
-    let mut outside = nsenter.spawn().unwrap();
-    assert_eq!(BufReader::new(outside.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "up");
-    let parent = i32::try_from(outside.id()).unwrap();
+    let mut nsenter_child = nsenter.spawn().unwrap();
+    assert_eq!(BufReader::new(nsenter_child.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "up");
+    let parent = i32::try_from(nsenter_child.id()).unwrap();
     kill(parent, libc::SIGSTOP).unwrap();
     let stat = format!("/proc/{parent}/stat");
     wait_until("nsenter is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
-    kill(executor_of(&host, "web"), libc::SIGKILL).unwrap();
-    let (restarted_host, id, state) = (host.restarted(), Host::id("web"), host.state("web"));
+    kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
+    let (restarted_host, id, state) = (host.restarted(), TestHost::id("web"), host.state_directory("web"));
     // Longer than the attempts to remove a cgroup.
-    let long = std::time::Duration::from_secs(6);
-    let (waited, found) =
-        tokio::join!(timeout(long, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
-    let is_stuck = matches!(&found, Ok(Adopted::Running(found)) if found.exit_status().is_none());
+    let wait_limit = std::time::Duration::from_secs(6);
+    let (wait_result, adopted) =
+        tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
+    let is_stuck = matches!(&adopted, Ok(AdoptOutcome::Running(adopted)) if adopted.exit_status().is_none());
     kill(parent, libc::SIGCONT).unwrap();
-    outside.wait().unwrap();
-    assert!(waited.is_err() && is_stuck, "a stuck task must not count as exited: {waited:?} {found:?}");
-    let Ok(Adopted::Running(found)) = found else { panic!("the stuck task should be adopted as running") };
-    for handle in [handle, found] {
+    nsenter_child.wait().unwrap();
+    assert!(wait_result.is_err() && is_stuck, "a stuck task must not count as exited: {wait_result:?} {adopted:?}");
+    let Ok(AdoptOutcome::Running(adopted)) = adopted else { panic!("the stuck task should be adopted as running") };
+    for handle in [handle, adopted] {
         assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL);
     }
-    let found = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap();
-    match found {
-        Adopted::Lost(LossReason::ExecutorDied) => {}
+    let adopted = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap();
+    match adopted {
+        AdoptOutcome::Lost(LossReason::ExecutorDied) => {}
         // A task whose processes are slow to exit is adopted as running.
-        Adopted::Running(handle) => assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL),
+        AdoptOutcome::Running(handle) => assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL),
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
 async fn memory_of_a_container_is_limited_and_counted() {
-    if skip() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     if host.skip_without_cgroups() {
         return;
     }
-    let mut spec = spec(&host, "web", "exec perl -e '$x = \"a\" x 100_000_000'", |_| ());
+    let mut spec = container_spec(&host, "web", "exec perl -e '$x = \"a\" x 100_000_000'", |_| ());
     spec.limits = Limits { memory_bytes: Some(32 << 20), cpu_shares: 100, ..Limits::default() };
     let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.oom_killed && status.exit_code == 137, "{status:?}");
 }
 
 #[tokio::test]
-async fn a_process_of_the_host_can_have_mounts_of_its_own() {
-    if skip() {
+async fn a_task_without_a_container_can_have_private_mounts() {
+    if skip_without_containers() {
         return;
     }
-    let host = Host::new();
+    let host = TestHost::new();
     let (data, mount_point) = (host.temp_dir.join("data"), host.temp_dir.join("place"));
     fs::create_dir_all(&data).unwrap();
     fs::create_dir_all(&mount_point).unwrap();
@@ -516,10 +525,11 @@ async fn a_process_of_the_host_can_have_mounts_of_its_own() {
     let handle = host.direct.start(spec).await.unwrap();
     wait_until("the task has written the file", || data.join("new").exists()).await;
     assert!(!mount_point.join("new").exists(), "only the task sees the mount");
-    let mut session =
-        with_timeout(handle.exec(ExecRequest { working_directory: mount_point.clone(), ..request(&["ls"], None) }))
-            .await
-            .unwrap();
+    let mut session = with_timeout(
+        handle.exec(ExecRequest { working_directory: mount_point.clone(), ..exec_request(&["ls"], None) }),
+    )
+    .await
+    .unwrap();
     let mut out = String::new();
     with_timeout(session.stdout.read_to_string(&mut out)).await.unwrap();
     assert_eq!(out, "new\n");
@@ -530,16 +540,19 @@ async fn a_process_of_the_host_can_have_mounts_of_its_own() {
 #[tokio::test]
 #[ignore = "prints figures"]
 async fn bench_containers() {
-    let host = Host::new();
-    let mut starts = Vec::new();
+    let host = TestHost::new();
+    let mut start_latencies = Vec::new();
     for number in 0..100 {
-        let spec = spec(&host, "web", "exec true", |container| container.seccomp = Seccomp::Default);
+        let spec = container_spec(&host, "web", "exec true", |container| container.seccomp = Seccomp::Default);
         let started_at = std::time::Instant::now();
         let handle = host.direct.start(spec).await.unwrap();
-        starts.push(started_at.elapsed().as_secs_f64() * 1e3);
+        start_latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
         wait_for_exit(&handle).await;
         assert!(number < 100);
     }
-    starts.sort_by(f64::total_cmp);
-    println!("container: start to running, one at a time, p50 {:.2} ms, p99 {:.2} ms", starts[50], starts[98]);
+    start_latencies.sort_by(f64::total_cmp);
+    println!(
+        "container: start to running, one at a time, p50 {:.2} ms, p99 {:.2} ms",
+        start_latencies[50], start_latencies[98]
+    );
 }

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use nomadd_supervisor::{ExecRequest, ExecSession, Handle, Rlimit, Supervisor, TerminalSize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Host, alive, wait_for_exit, wait_until, with_timeout};
+use crate::support::{TestHost, is_alive, wait_for_exit, wait_until, with_timeout};
 
-fn request(host: &Host, script: &str, terminal: Option<TerminalSize>) -> ExecRequest {
+fn exec_request(host: &TestHost, script: &str, terminal: Option<TerminalSize>) -> ExecRequest {
     ExecRequest {
         argv: ["sh", "-c", script].map(str::to_owned).to_vec(),
         terminal,
@@ -18,51 +18,51 @@ fn request(host: &Host, script: &str, terminal: Option<TerminalSize>) -> ExecReq
     }
 }
 
-async fn exec(host: &Host, handle: &Handle, script: &str, terminal: Option<TerminalSize>) -> ExecSession {
-    with_timeout(handle.exec(request(host, script, terminal))).await.unwrap()
+async fn exec(host: &TestHost, handle: &Handle, script: &str, terminal: Option<TerminalSize>) -> ExecSession {
+    with_timeout(handle.exec(exec_request(host, script, terminal))).await.unwrap()
 }
 
-async fn all(mut stream: nomadd_supervisor::exec::Output) -> String {
+async fn read_all(mut stream: nomadd_supervisor::exec::ExecOutput) -> String {
     let mut bytes = Vec::new();
     with_timeout(stream.read_to_end(&mut bytes)).await.unwrap();
     String::from_utf8(bytes).unwrap()
 }
 
-const SIZE: TerminalSize = TerminalSize { rows: 30, columns: 91 };
+const TERMINAL_SIZE: TerminalSize = TerminalSize { rows: 30, columns: 91 };
 
 #[tokio::test]
-async fn a_command_without_terminal_has_three_streams_and_a_code() {
-    let host = Host::new();
+async fn piped_session_has_three_streams_and_an_exit_code() {
+    let host = TestHost::new();
     let task = host.start("web", "sleep 1000").await;
     let mut session = exec(&host, &task, "cat; echo $A >&2; pwd; ls /proc/self/fd | wc -l; exit 3", None).await;
     session.stdin.write_all(b"hello\n").await.unwrap();
     drop(session.stdin);
-    assert_eq!(all(session.stdout).await, format!("hello\n{}\n4\n", host.temp_dir.display()));
-    assert_eq!(all(session.stderr).await, "b\n");
+    assert_eq!(read_all(session.stdout).await, format!("hello\n{}\n4\n", host.temp_dir.display()));
+    assert_eq!(read_all(session.stderr).await, "b\n");
     assert_eq!(with_timeout(session.control.wait()).await.exit_code, 3);
     assert!(task.exit_status().is_none());
     task.destroy().await;
 }
 
 #[tokio::test]
-async fn a_command_may_open_as_many_files_as_its_task() {
-    let host = Host::new();
+async fn command_inherits_the_tasks_nofile_limit() {
+    let host = TestHost::new();
     let mut spec = host.spec("web", "exec sleep 1000");
-    spec.rlimits = vec![Rlimit { number: libc::RLIMIT_NOFILE, soft: 100, hard: 200 }];
+    spec.rlimits = vec![Rlimit { resource: libc::RLIMIT_NOFILE, soft: 100, hard: 200 }];
     let task = host.direct.start(spec).await.unwrap();
     let session = exec(&host, &task, "ulimit -n", None).await;
-    assert_eq!(all(session.stdout).await, "100\n");
+    assert_eq!(read_all(session.stdout).await, "100\n");
     task.destroy().await;
 }
 
 #[tokio::test]
-async fn a_command_is_in_the_tasks_cgroups_and_ends_with_it() {
-    let host = Host::new();
+async fn command_joins_the_tasks_cgroups_and_is_killed_with_it() {
+    let host = TestHost::new();
     if host.skip_without_cgroups() {
         return;
     }
     let task = host.start("web", "sleep 1000").await;
-    for terminal in [None, Some(SIZE)] {
+    for terminal in [None, Some(TERMINAL_SIZE)] {
         let session = exec(&host, &task, "while :; do sleep 0.01; done", terminal).await;
         let count = |cgroup: &PathBuf| std::fs::read_to_string(cgroup.join("cgroup.procs")).unwrap().lines().count();
         wait_until("the command is in each cgroup", || host.cgroups("web").iter().all(|cgroup| count(cgroup) >= 2))
@@ -79,49 +79,49 @@ async fn a_command_is_in_the_tasks_cgroups_and_ends_with_it() {
 }
 
 #[tokio::test]
-async fn a_terminal_is_one_with_its_size_and_its_end_of_input() {
-    let host = Host::new();
+async fn terminal_session_supports_resize_and_end_of_input() {
+    let host = TestHost::new();
     let task = host.start("web", "sleep 1000").await;
     let script = "stty size; [ -t 0 ] && [ -t 1 ] && [ -t 2 ] && tty >/dev/tty; read x; stty size; cat; exit 8";
-    let mut session = exec(&host, &task, script, Some(SIZE)).await;
-    let mut seen = String::new();
+    let mut session = exec(&host, &task, script, Some(TERMINAL_SIZE)).await;
+    let mut output = String::new();
     let mut chunk = [0; 256];
-    while seen.matches('\n').count() < 2 {
+    while output.matches('\n').count() < 2 {
         let count = with_timeout(session.stdout.read(&mut chunk)).await.unwrap();
-        seen.push_str(std::str::from_utf8(&chunk[..count]).unwrap());
+        output.push_str(std::str::from_utf8(&chunk[..count]).unwrap());
     }
-    assert!(seen.starts_with("30 91\r\n/dev/pts/"), "{seen:?}");
+    assert!(output.starts_with("30 91\r\n/dev/pts/"), "{output:?}");
     session.control.resize(TerminalSize { rows: 5, columns: 6 }).unwrap();
     session.stdin.write_all(b"x\n").await.unwrap();
     session.stdin.shutdown().await.unwrap();
-    let rest = all(session.stdout).await;
+    let rest = read_all(session.stdout).await;
     assert!(rest.contains("5 6\r\n"), "{rest:?}");
-    assert_eq!(all(session.stderr).await, "");
+    assert_eq!(read_all(session.stderr).await, "");
     assert_eq!(with_timeout(session.control.wait()).await.exit_code, 8);
     task.destroy().await;
 }
 
 #[tokio::test]
-async fn a_session_that_is_dropped_ends_its_command() {
-    let host = Host::new();
+async fn dropping_a_session_kills_its_command() {
+    let host = TestHost::new();
     let task = host.start("web", "sleep 1000").await;
     let mut session = exec(&host, &task, "echo $$; sleep 1000", None).await;
     let mut line = [0; 16];
     let count = with_timeout(session.stdout.read(&mut line)).await.unwrap();
-    let pid = crate::support::numbers(std::str::from_utf8(&line[..count]).unwrap())[0];
+    let pid = crate::support::parse_numbers(std::str::from_utf8(&line[..count]).unwrap())[0];
     drop(session);
-    wait_until("the command has exited", || !alive(pid)).await;
+    wait_until("the command has exited", || !is_alive(pid)).await;
     task.destroy().await;
 }
 
 #[tokio::test]
 async fn a_command_whose_start_was_cancelled_is_reaped() {
-    let host = Host::new();
+    let host = TestHost::new();
     let task = host.start("web", "sleep 1000").await;
     let program = host.temp_dir.join("unwanted-exec");
     std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
     for _ in 0..4 {
-        let mut request = request(&host, "true", None);
+        let mut request = exec_request(&host, "true", None);
         request.argv[0] = program.display().to_string();
         let mut start = Box::pin(task.exec(request));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -141,20 +141,23 @@ async fn a_command_whose_start_was_cancelled_is_reaped() {
 
 #[tokio::test]
 async fn a_command_that_cannot_run_is_reported() {
-    let host = Host::new();
+    let host = TestHost::new();
     let task = host.start("web", "sleep 1000").await;
-    let reject = async |change: &dyn Fn(&mut ExecRequest)| {
-        let mut request = request(&host, "true", None);
-        change(&mut request);
+    let exec_error = async |configure: &dyn Fn(&mut ExecRequest)| {
+        let mut request = exec_request(&host, "true", None);
+        configure(&mut request);
         with_timeout(task.exec(request)).await.unwrap_err().to_string()
     };
-    let text = reject(&|request| request.argv[0] = "nope".into()).await;
+    let text = exec_error(&|request| request.argv[0] = "nope".into()).await;
     assert_eq!(text, "command \"nope\" not found; searched PATH=/usr/bin:/bin");
-    assert_eq!(reject(&|request| request.argv.clear()).await, "the command is empty");
-    let text = reject(&|request| request.user = Some("nobody-at-all".into())).await;
+    assert_eq!(exec_error(&|request| request.argv.clear()).await, "the command is empty");
+    let text = exec_error(&|request| request.user = Some("nobody-at-all".into())).await;
     assert_eq!(text, "user \"nobody-at-all\" does not exist on this host");
-    let text = reject(&|request| request.working_directory = "/no/such".into()).await;
+    let text = exec_error(&|request| request.working_directory = "/no/such".into()).await;
     assert_eq!(text, "cannot start the command: cannot enter /no/such");
     task.destroy().await;
-    assert!(matches!(task.exec(request(&host, "true", None)).await, Err(nomadd_supervisor::ExecError::Ended)));
+    assert!(matches!(
+        task.exec(exec_request(&host, "true", None)).await,
+        Err(nomadd_supervisor::ExecError::TaskExited)
+    ));
 }

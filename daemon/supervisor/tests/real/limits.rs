@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use nomadd_supervisor::{CgroupOverride, Controller, DiskLimit, DiskUse, Handle, Limits, Supervisor};
+use nomadd_supervisor::{CgroupOverride, Controller, DiskLimit, DiskLimitKind, Handle, Limits, Supervisor};
 
-use crate::stop::executor_of;
-use crate::support::{Host, alive, wait_for_exit, wait_until};
+use crate::stop::executor_pid;
+use crate::support::{TestHost, is_alive, wait_for_exit, wait_until};
 
 /// Returns true and prints a notice if the host lacks the controller.
-fn skip(host: &Host, controller: Controller) -> bool {
+fn skip_without_controller(host: &TestHost, controller: Controller) -> bool {
     let missing = host.direct.enforcement().missing().find(|(missing, _)| *missing == controller);
     if let Some((_, reason)) = missing {
         eprintln!("SKIPPED: {reason}");
@@ -17,34 +17,38 @@ fn skip(host: &Host, controller: Controller) -> bool {
 }
 
 /// Whether this process has CAP_SYS_RESOURCE, which containers often lack.
-fn may_lower_scores() -> bool {
+fn can_lower_oom_score() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
     u64::from_str_radix(effective.trim(), 16).unwrap() & 1 << 24 != 0
 }
 
-async fn start(host: &Host, script: &str, limits: Limits) -> Handle {
+async fn start_with_limits(host: &TestHost, script: &str, limits: Limits) -> Handle {
     let mut spec = host.spec("web", script);
     spec.limits = limits;
     host.direct.start(spec).await.unwrap()
 }
 
-fn memory(bytes: u64) -> Limits {
+fn memory_limits(bytes: u64) -> Limits {
     Limits { memory_bytes: Some(bytes), cpu_shares: 100, ..Limits::default() }
 }
 
 #[tokio::test]
 async fn a_task_above_its_memory_limit_is_reported_as_oom_killed() {
-    let host = Host::new();
-    if skip(&host, Controller::Memory) {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Memory) {
         return;
     }
-    let handle =
-        start(&host, "echo before; x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo after", memory(32 << 20)).await;
-    let executor = executor_of(&host, "web");
-    assert!(!host.members("web").contains(&executor), "the executor is outside the task's cgroups");
+    let handle = start_with_limits(
+        &host,
+        "echo before; x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo after",
+        memory_limits(32 << 20),
+    )
+    .await;
+    let executor = executor_pid(&host, "web");
+    assert!(!host.member_pids("web").contains(&executor), "the executor is outside the task's cgroups");
     let score = fs::read_to_string(format!("/proc/{executor}/oom_score_adj")).unwrap();
-    assert!(score.trim().parse::<i32>().unwrap() < 0 || !may_lower_scores());
+    assert!(score.trim().parse::<i32>().unwrap() < 0 || !can_lower_oom_score());
     let status = wait_for_exit(&handle).await;
     assert!(status.oom_killed && !status.is_success(), "{status:?}");
     assert!(status.memory_peak > 16 << 20 && status.memory_peak <= 32 << 20, "{status:?}");
@@ -53,25 +57,25 @@ async fn a_task_above_its_memory_limit_is_reported_as_oom_killed() {
 
 #[tokio::test]
 async fn a_task_that_survives_an_oom_kill_of_a_child_is_not_reported_as_oom_killed() {
-    let host = Host::new();
-    if skip(&host, Controller::Memory) {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Memory) {
         return;
     }
     let script = "sh -c 'x=$(head -c 100000000 /dev/zero | tr \"\\0\" x)'; echo went on; exit 0";
-    let status = wait_for_exit(&start(&host, script, memory(32 << 20)).await).await;
+    let status = wait_for_exit(&start_with_limits(&host, script, memory_limits(32 << 20)).await).await;
     assert!(status.is_success() && !status.oom_killed, "{status:?}");
     assert_eq!(host.stdout("web"), "went on\n");
 }
 
 #[tokio::test]
 async fn an_oom_kill_before_a_stop_is_not_reported_as_the_cause() {
-    let host = Host::new();
-    if skip(&host, Controller::Memory) {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Memory) {
         return;
     }
     let script = "trap 'exit 3' INT; sh -c 'x=$(head -c 100000000 /dev/zero | tr \"\\0\" x)'; echo went on\n\
         while :; do sleep 0.01; done";
-    let handle = start(&host, script, memory(32 << 20)).await;
+    let handle = start_with_limits(&host, script, memory_limits(32 << 20)).await;
     wait_until("the child is OOM-killed", || host.stdout("web") == "went on\n").await;
     handle.stop(2, std::time::Duration::from_secs(1000)).await.unwrap();
     let status = wait_for_exit(&handle).await;
@@ -80,24 +84,24 @@ async fn an_oom_kill_before_a_stop_is_not_reported_as_the_cause() {
 
 #[tokio::test]
 async fn memory_max_is_the_hard_limit_where_it_is_set() {
-    let host = Host::new();
-    if skip(&host, Controller::Memory) {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Memory) {
         return;
     }
-    let limits = Limits { memory_max_bytes: Some(512 << 20), ..memory(16 << 20) };
+    let limits = Limits { memory_max_bytes: Some(512 << 20), ..memory_limits(16 << 20) };
     let script = "x=$(head -c 60000000 /dev/zero | tr '\\0' x); echo ${#x}";
-    assert!(wait_for_exit(&start(&host, script, limits).await).await.is_success());
+    assert!(wait_for_exit(&start_with_limits(&host, script, limits).await).await.is_success());
     assert_eq!(host.stdout("web"), "60000000\n");
 }
 
 #[tokio::test]
-async fn a_task_makes_no_more_processes_than_its_limit() {
-    let host = Host::new();
-    if skip(&host, Controller::Pids) {
+async fn pids_limit_is_enforced_and_reported() {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Pids) {
         return;
     }
     let script = "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo unreachable";
-    let handle = start(&host, script, Limits { pids: Some(5), ..Limits::default() }).await;
+    let handle = start_with_limits(&host, script, Limits { pids: Some(5), ..Limits::default() }).await;
     let mut conditions = handle.conditions();
     crate::support::with_timeout(conditions.wait_for(|conditions| conditions.pids_exhausted)).await.unwrap();
     let status = wait_for_exit(&handle).await;
@@ -107,23 +111,23 @@ async fn a_task_makes_no_more_processes_than_its_limit() {
 
 #[tokio::test]
 async fn a_task_runs_only_on_its_cores() {
-    let host = Host::new();
-    if skip(&host, Controller::Cpuset) {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Cpuset) {
         return;
     }
     let limits = Limits { cores: Some("0".into()), ..Limits::default() };
-    wait_for_exit(&start(&host, "grep Cpus_allowed_list /proc/self/status", limits).await).await;
+    wait_for_exit(&start_with_limits(&host, "grep Cpus_allowed_list /proc/self/status", limits).await).await;
     assert_eq!(host.stdout("web"), "Cpus_allowed_list:\t0\n");
 }
 
 #[tokio::test]
-async fn a_quota_and_a_priority_hold() {
-    let host = Host::new();
-    if skip(&host, Controller::Cpu) {
+async fn cpu_quota_and_niceness_are_applied() {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Cpu) {
         return;
     }
     let limits = Limits { cpu_shares: 100, cpu_quota: Some(250_000), nice: 4, ..Limits::default() };
-    let handle = start(&host, "nice; exec sleep 1000", limits).await;
+    let handle = start_with_limits(&host, "nice; exec sleep 1000", limits).await;
     let texts = host.cgroups("web").into_iter().filter_map(|directory| {
         let file = |name: &str| fs::read_to_string(directory.join(name)).ok();
         file("cpu.max").or_else(|| Some(format!("{} {}", file("cpu.cfs_quota_us")?.trim(), file("cpu.cfs_period_us")?)))
@@ -134,19 +138,20 @@ async fn a_quota_and_a_priority_hold() {
 }
 
 #[tokio::test]
-async fn the_use_of_a_disk_is_limited() {
-    let host = Host::new();
-    if skip(&host, Controller::Io) {
+async fn disk_io_limits_are_applied() {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Io) {
         return;
     }
     let path = std::path::PathBuf::from("/");
-    let disk = match nomadd_supervisor::disk_of(&path) {
+    let disk = match nomadd_supervisor::disk_for_path(&path) {
         Ok(disk) => disk,
         Err(error) => return eprintln!("SKIPPED: / is not on a disk: {error}"),
     };
-    let kinds = [(DiskUse::WriteBytes, 5_000_000), (DiskUse::Reads, 900)];
+    let kinds = [(DiskLimitKind::WriteBytes, 5_000_000), (DiskLimitKind::ReadOps, 900)];
     let io = kinds.map(|(kind, max)| DiskLimit { path: path.clone(), disk, kind, max }).into();
-    let handle = start(&host, "exec sleep 1000", Limits { io, io_weight: Some(50), ..Limits::default() }).await;
+    let handle =
+        start_with_limits(&host, "exec sleep 1000", Limits { io, io_weight: Some(50), ..Limits::default() }).await;
     let files = ["io.max", "blkio.throttle.write_bps_device", "blkio.throttle.read_iops_device"];
     let paths = host.cgroups("web").into_iter().flat_map(|directory| files.map(|file| directory.join(file)));
     let text: String = paths.filter_map(|path| fs::read_to_string(path).ok()).collect();
@@ -157,12 +162,12 @@ async fn the_use_of_a_disk_is_limited() {
 
 #[tokio::test]
 async fn cpu_shares_are_written_and_usage_is_read() {
-    let host = Host::new();
-    if skip(&host, Controller::Cpu) || skip(&host, Controller::Memory) {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Cpu) || skip_without_controller(&host, Controller::Memory) {
         return;
     }
     let script = "x=$(head -c 5000000 /dev/zero | tr '\\0' x); i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done; echo done; sleep 1000";
-    let handle = start(&host, script, memory(64 << 20)).await;
+    let handle = start_with_limits(&host, script, memory_limits(64 << 20)).await;
     let values: Vec<_> = host
         .cgroups("web")
         .iter()
@@ -176,29 +181,29 @@ async fn cpu_shares_are_written_and_usage_is_read() {
     assert!(usage.cpu_total_ns > 1_000_000 && usage.cpu_total_ns >= usage.cpu_user_ns, "{usage:?}");
     assert!(usage.rss > 4_000_000 && usage.usage >= usage.rss && usage.max_usage >= usage.rss, "{usage:?}");
     assert!(usage.pids.contains(&handle.pid().unwrap()));
-    assert_eq!(usage.measured, [Controller::Cpu, Controller::Memory]);
+    assert_eq!(usage.measured_controllers, [Controller::Cpu, Controller::Memory]);
     handle.destroy().await;
 }
 
 #[tokio::test]
-async fn cgroups_left_by_an_earlier_run_of_the_same_task_are_not_this_ones() {
-    let host = Host::new();
-    if skip(&host, Controller::Memory) {
+async fn a_new_run_replaces_the_cgroups_of_an_earlier_run() {
+    let host = TestHost::new();
+    if skip_without_controller(&host, Controller::Memory) {
         return;
     }
     let first = host.start("web", "setsid sleep 1000 & sleep 1000").await;
-    let members = host.members("web");
+    let members = host.member_pids("web");
     let mut spec = host.spec("web", "echo fresh");
-    spec.state_directory = host.state("second");
+    spec.state_directory = host.state_directory("second");
     let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
     assert_eq!(wait_for_exit(&first).await.signal, 9);
-    wait_until("the earlier run's processes have exited", || members.iter().all(|pid| !alive(*pid))).await;
+    wait_until("the earlier run's processes have exited", || members.iter().all(|pid| !is_alive(*pid))).await;
 }
 
 #[tokio::test]
-async fn a_task_joins_the_cgroups_that_its_job_names_and_leaves_them() {
-    let host = Host::new();
+async fn task_joins_an_override_cgroup_without_removing_it() {
+    let host = TestHost::new();
     if host.skip_without_cgroups() {
         return;
     }
@@ -207,23 +212,23 @@ async fn a_task_joins_the_cgroups_that_its_job_names_and_leaves_them() {
         return;
     };
     let mut spec = host.spec("web", "cat /proc/self/cgroup; setsid sleep 1000 &");
-    spec.cgroup_override = Some(CgroupOverride::V2(host.parent.clone()));
+    spec.cgroup_override = Some(CgroupOverride::V2(host.cgroup_parent.clone()));
     let handle = host.direct.start(spec).await.unwrap();
     assert!(wait_for_exit(&handle).await.is_success());
-    assert!(host.stdout("web").contains(&format!("0::/{}\n", host.parent)), "{}", host.stdout("web"));
-    let directory = root.join(&host.parent);
+    assert!(host.stdout("web").contains(&format!("0::/{}\n", host.cgroup_parent)), "{}", host.stdout("web"));
+    let directory = root.join(&host.cgroup_parent);
     let is_empty = || fs::read_to_string(directory.join("cgroup.procs")).unwrap().is_empty();
     wait_until("the task's children have exited", is_empty).await;
     let mut spec = host.spec("web", "true");
     spec.cgroup_override = Some(CgroupOverride::V2("../..".into()));
     let text = "cannot apply the task's resource limits: cgroup \"../..\" of the task's configuration is outside the hierarchy";
-    assert_eq!(host.start_error(spec).await.chain(), text);
+    assert_eq!(host.start_error(spec).await.error_chain(), text);
 }
 
 #[tokio::test]
-async fn a_note_says_what_is_not_enforced() {
-    let host = Host::new();
-    let limits = Limits { cores: Some("0".into()), pids: Some(1), ..memory(1) };
+async fn note_lists_unenforced_limits() {
+    let host = TestHost::new();
+    let limits = Limits { cores: Some("0".into()), pids: Some(1), ..memory_limits(1) };
     let missing: Vec<_> = host
         .direct
         .enforcement()
@@ -232,5 +237,5 @@ async fn a_note_says_what_is_not_enforced() {
         .map(|(controller, _)| controller.to_string())
         .collect();
     let expected = if missing.is_empty() { None } else { Some(format!("not enforced: {}", missing.join(", "))) };
-    assert_eq!(host.direct.enforcement().note(&limits), expected);
+    assert_eq!(host.direct.enforcement().unenforced_note(&limits), expected);
 }

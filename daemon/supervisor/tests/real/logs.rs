@@ -5,11 +5,11 @@ use std::fs;
 use nomadd_supervisor::Supervisor;
 use nomadd_supervisor::logs::{Stream, list};
 
-use crate::support::{Host, wait_for_exit};
+use crate::support::{TestHost, wait_for_exit};
 
 #[tokio::test]
-async fn both_streams_go_to_their_own_files() {
-    let host = Host::new();
+async fn stdout_and_stderr_are_written_to_separate_files() {
+    let host = TestHost::new();
     wait_for_exit(&host.start("web", "echo out; echo err >&2; printf unfinished").await).await;
     assert_eq!(host.stdout("web"), "out\nunfinished");
     assert_eq!(host.log("web", Stream::Stderr), "err\n");
@@ -17,7 +17,7 @@ async fn both_streams_go_to_their_own_files() {
 
 #[tokio::test]
 async fn no_byte_is_lost_over_many_lines_and_files() {
-    let host = Host::new();
+    let host = TestHost::new();
     let mut spec = host.spec("web", "seq 1 200000");
     spec.log.max_files = 1000;
     spec.log.max_file_size_bytes = 10_000;
@@ -32,7 +32,7 @@ async fn no_byte_is_lost_over_many_lines_and_files() {
 
 #[tokio::test]
 async fn only_the_newest_files_are_kept() {
-    let host = Host::new();
+    let host = TestHost::new();
     let mut spec = host.spec("web", "seq 1 10000");
     spec.log.max_files = 3;
     spec.log.max_file_size_bytes = 1000;
@@ -44,7 +44,7 @@ async fn only_the_newest_files_are_kept() {
 
 #[tokio::test]
 async fn a_restart_appends_to_the_newest_file() {
-    let host = Host::new();
+    let host = TestHost::new();
     for run in ["one", "two"] {
         wait_for_exit(&host.start("web", &format!("echo {run}")).await).await;
     }
@@ -54,7 +54,7 @@ async fn a_restart_appends_to_the_newest_file() {
 
 #[tokio::test]
 async fn disabled_logs_leave_no_file() {
-    let host = Host::new();
+    let host = TestHost::new();
     let mut spec = host.spec("web", "seq 1 100000");
     spec.log.disabled = true;
     assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
@@ -62,8 +62,8 @@ async fn disabled_logs_leave_no_file() {
 }
 
 #[tokio::test]
-async fn a_task_whose_log_directory_vanishes_goes_on_and_the_loss_is_counted() {
-    let host = Host::new();
+async fn task_survives_removal_of_its_log_directory_and_the_loss_is_counted() {
+    let host = TestHost::new();
     let script = format!("rm -r {0}/logs; seq 1 100000; exit 3", host.temp_dir.display());
     let mut spec = host.spec("web", &script);
     spec.log.max_file_size_bytes = 1000;
@@ -76,11 +76,11 @@ async fn a_task_whose_log_directory_vanishes_goes_on_and_the_loss_is_counted() {
 struct SmallDisk(std::path::PathBuf);
 
 impl SmallDisk {
-    fn at(temp_dir: &std::path::Path, kilobytes: u32) -> Option<Self> {
+    fn mount(temp_dir: &std::path::Path, kilobytes: u32) -> Option<Self> {
         let options = format!("size={kilobytes}k");
-        let mounted =
+        let mount_status =
             std::process::Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(temp_dir).status();
-        if !mounted.is_ok_and(|status| status.success()) {
+        if !mount_status.is_ok_and(|status| status.success()) {
             eprintln!("SKIPPED: cannot mount a tmpfs on this host");
             return None;
         }
@@ -95,10 +95,10 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn on_a_full_disk_the_oldest_rotated_files_go_and_no_line_is_lost() {
-    let host = Host::new();
+async fn full_disk_removes_the_oldest_rotated_files_without_losing_lines() {
+    let host = TestHost::new();
     let logs = host.temp_dir.join("logs");
-    let Some(_disk) = SmallDisk::at(&logs, 400) else { return };
+    let Some(_disk) = SmallDisk::mount(&logs, 400) else { return };
     let mut spec = host.spec("web", "echo first >&2; seq 1 200000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (100, 50_000);
     let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
@@ -112,9 +112,9 @@ async fn on_a_full_disk_the_oldest_rotated_files_go_and_no_line_is_lost() {
 
 #[tokio::test]
 async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() {
-    let host = Host::new();
+    let host = TestHost::new();
     let logs = host.temp_dir.join("logs");
-    let Some(_disk) = SmallDisk::at(&logs, 400) else { return };
+    let Some(_disk) = SmallDisk::mount(&logs, 400) else { return };
     let filler = logs.join("filler");
     // All lines fit once the filler is removed, which may happen while they are written.
     let script = format!(
@@ -129,12 +129,16 @@ async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() 
     fs::remove_file(&filler).unwrap();
     let status = wait_for_exit(&handle).await;
     let text = host.stdout("web");
-    let ends = (text.get(..60).unwrap_or(&text), text.get(text.len().saturating_sub(200)..).unwrap_or_default());
-    assert!(text.starts_with("begins\n") && text.ends_with("\nends\n"), "logging resumes: {ends:?}, {status:?}");
-    let kept = text.lines().filter(|line| line.len() == 6 && line.parse::<u32>().is_ok()).count() as u64;
-    let marks = text.lines().filter_map(|line| line.strip_prefix("[nomadd: ")?.split_once(" lines ("));
-    let lost: u64 = marks.map(|(lines, _)| lines.parse::<u64>().unwrap()).sum();
-    let others: Vec<&str> = text.lines().filter(|line| line.len() != 6).collect();
-    assert!(lost > 0 && kept + lost == 20_000, "{kept} logged, {lost} lost, other lines: {others:?}");
+    let head_and_tail =
+        (text.get(..60).unwrap_or(&text), text.get(text.len().saturating_sub(200)..).unwrap_or_default());
+    assert!(
+        text.starts_with("begins\n") && text.ends_with("\nends\n"),
+        "logging resumes: {head_and_tail:?}, {status:?}"
+    );
+    let logged = text.lines().filter(|line| line.len() == 6 && line.parse::<u32>().is_ok()).count() as u64;
+    let markers = text.lines().filter_map(|line| line.strip_prefix("[nomadd: ")?.split_once(" lines ("));
+    let lost: u64 = markers.map(|(lines, _)| lines.parse::<u64>().unwrap()).sum();
+    let other_lines: Vec<&str> = text.lines().filter(|line| line.len() != 6).collect();
+    assert!(lost > 0 && logged + lost == 20_000, "{logged} logged, {lost} lost, other lines: {other_lines:?}");
     assert_eq!(status.log_loss.lines, lost);
 }

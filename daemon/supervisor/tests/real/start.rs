@@ -5,16 +5,16 @@ use std::os::unix::fs::PermissionsExt;
 
 use nomadd_supervisor::{Rlimit, Supervisor};
 
-use crate::support::{Host, alive, numbers, program, wait_for_exit, wait_until, with_timeout};
+use crate::support::{TestHost, is_alive, parse_numbers, wait_for_exit, wait_until, with_timeout, write_executable};
 
 #[tokio::test]
-async fn a_task_runs_with_its_arguments_environment_and_directory_and_nothing_else() {
-    let host = Host::new();
+async fn task_gets_exactly_its_arguments_environment_and_working_directory() {
+    let host = TestHost::new();
     let mut spec = host.spec("web", "echo \"$0 $1 $A\"; pwd; umask; ls /proc/self/fd | wc -l; env | sort; ulimit -n");
     spec.argv.extend(["zero".into(), "one\ntwo".into()]);
     spec.env.insert("A".into(), "b c".into());
     spec.umask = 0o027;
-    spec.rlimits = vec![Rlimit { number: 7, soft: 100, hard: 200 }];
+    spec.rlimits = vec![Rlimit { resource: 7, soft: 100, hard: 200 }];
     let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
     let temp_dir = host.temp_dir.display();
@@ -24,7 +24,7 @@ async fn a_task_runs_with_its_arguments_environment_and_directory_and_nothing_el
 
 #[tokio::test]
 async fn exit_codes_and_signals_are_reported_as_in_nomad() {
-    let host = Host::new();
+    let host = TestHost::new();
     for (script, code, signal) in
         [("exit 0", 0, 0), ("exit 7", 7, 0), ("kill -TERM $$", 143, 15), ("kill -9 $$", 137, 9)]
     {
@@ -39,39 +39,39 @@ async fn exit_codes_and_signals_are_reported_as_in_nomad() {
 
 #[tokio::test]
 async fn each_failing_step_of_a_start_has_its_own_message() {
-    let host = Host::new();
+    let host = TestHost::new();
     let script = host.temp_dir.join("script");
-    program(&script, b"#!/no/such/interpreter\n");
-    let plain = host.temp_dir.join("plain");
-    fs::write(&plain, "text").unwrap();
+    write_executable(&script, b"#!/no/such/interpreter\n");
+    let non_executable = host.temp_dir.join("plain");
+    fs::write(&non_executable, "text").unwrap();
     let garbage = host.temp_dir.join("garbage");
-    program(&garbage, &[0x7f, b'E', b'L', b'F', 0, 0]);
+    write_executable(&garbage, &[0x7f, b'E', b'L', b'F', 0, 0]);
 
-    let with = |change: &dyn Fn(&mut nomadd_supervisor::ProcessSpec)| {
+    let spec_with = |configure: &dyn Fn(&mut nomadd_supervisor::ProcessSpec)| {
         let mut spec = host.spec("web", "true");
-        change(&mut spec);
+        configure(&mut spec);
         spec
     };
     let check = async |spec, expected: String| {
         let error = host.start_error(spec).await;
-        assert_eq!(error.chain(), expected);
+        assert_eq!(error.error_chain(), expected);
         assert!(!error.is_recoverable());
     };
-    check(with(&|spec| spec.program = "/no/such".into()), "command /no/such not found".into()).await;
+    check(spec_with(&|spec| spec.program = "/no/such".into()), "command /no/such not found".into()).await;
     let text = format!("{} cannot be executed: the interpreter or loader it names does not exist", script.display());
-    check(with(&|spec| spec.program = script.clone()), text).await;
-    let text = format!("{} is not executable by the task's user", plain.display());
-    check(with(&|spec| spec.program = plain.clone()), text).await;
+    check(spec_with(&|spec| spec.program = script.clone()), text).await;
+    let text = format!("{} is not executable by the task's user", non_executable.display());
+    check(spec_with(&|spec| spec.program = non_executable.clone()), text).await;
     let text = format!("{} is not an executable for this platform", garbage.display());
-    check(with(&|spec| spec.program = garbage.clone()), text).await;
+    check(spec_with(&|spec| spec.program = garbage.clone()), text).await;
     let text = "cannot run as the task's user: user \"nobody-at-all\" does not exist on this host";
-    check(with(&|spec| spec.user = Some("nobody-at-all".into())), text.into()).await;
+    check(spec_with(&|spec| spec.user = Some("nobody-at-all".into())), text.into()).await;
     let text = "cannot enter the working directory /no/such: No such file or directory";
-    check(with(&|spec| spec.working_directory = "/no/such".into()), text.into()).await;
+    check(spec_with(&|spec| spec.working_directory = "/no/such".into()), text.into()).await;
     let text = "the executor rejected the task: the command or its environment contains a NUL byte";
-    check(with(&|spec| spec.argv.push("a\0b".into())), text.into()).await;
+    check(spec_with(&|spec| spec.argv.push("a\0b".into())), text.into()).await;
     check(
-        with(&|spec| spec.limits.cores = Some("x".into())),
+        spec_with(&|spec| spec.limits.cores = Some("x".into())),
         "cannot apply the task's resource limits: \"x\" is not a list of cores like 0-2,7".into(),
     )
     .await;
@@ -79,17 +79,17 @@ async fn each_failing_step_of_a_start_has_its_own_message() {
 
 #[tokio::test]
 async fn a_missing_log_directory_is_recoverable() {
-    let host = Host::new();
+    let host = TestHost::new();
     let mut spec = host.spec("web", "true");
     spec.log.directory = "/no/such".into();
     let error = host.start_error(spec).await;
-    assert_eq!(error.chain(), "cannot open the log files in /no/such: No such file or directory");
+    assert_eq!(error.error_chain(), "cannot open the log files in /no/such: No such file or directory");
     assert!(error.is_recoverable());
 }
 
 #[tokio::test]
 async fn a_task_runs_as_its_user_with_that_users_groups() {
-    let host = Host::new();
+    let host = TestHost::new();
     fs::set_permissions(&host.temp_dir, fs::Permissions::from_mode(0o755)).unwrap();
     let mut spec = host.spec("web", "id -u; id -g; id -G; cat /proc/self/oom_score_adj");
     spec.user = Some("daemon".into());
@@ -99,8 +99,8 @@ async fn a_task_runs_as_its_user_with_that_users_groups() {
 }
 
 #[tokio::test]
-async fn a_large_environment_arrives_whole_and_a_larger_one_is_rejected() {
-    let host = Host::new();
+async fn a_large_environment_is_passed_intact_and_an_oversized_one_is_rejected() {
+    let host = TestHost::new();
     let mut spec = host.spec("web", "echo ${#BIG0} ${#BIG7}");
     for number in 0..8 {
         spec.env.insert(format!("BIG{number}"), "x".repeat(100_000));
@@ -120,37 +120,37 @@ async fn a_large_environment_arrives_whole_and_a_larger_one_is_rejected() {
 
 #[tokio::test]
 async fn leftover_processes_are_killed_when_the_task_exits() {
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "setsid sh -c 'sleep 1000 & echo $!; touch said; sleep 1000' & (sleep 1000 & echo $!); \
         until [ -e said ]; do sleep 0.01; done";
     let handle = host.start("web", script).await;
     let status = wait_for_exit(&handle).await;
     assert!(status.is_success(), "{status:?}");
-    let leftovers = numbers(&host.stdout("web"));
+    let leftovers = parse_numbers(&host.stdout("web"));
     assert_eq!(leftovers.len(), 2);
     // The kernel may need a moment to kill them, and the exit report does not wait forever.
-    wait_until("all of the task's processes have exited", || !leftovers.iter().any(|pid| alive(*pid))).await;
+    wait_until("all of the task's processes have exited", || !leftovers.iter().any(|pid| is_alive(*pid))).await;
     with_timeout(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty());
 }
 
 #[tokio::test]
 async fn destroy_removes_every_trace_of_a_running_task() {
-    let host = Host::new();
+    let host = TestHost::new();
     if host.skip_without_cgroups() {
         return;
     }
     let handle = host.start("web", "sleep 1000").await;
-    assert!(!host.cgroups("web").is_empty() && host.state("web").exists());
+    assert!(!host.cgroups("web").is_empty() && host.state_directory("web").exists());
     with_timeout(handle.destroy()).await;
-    assert!(host.cgroups("web").is_empty() && !host.state("web").exists());
-    assert!(!alive(handle.pid().unwrap()));
+    assert!(host.cgroups("web").is_empty() && !host.state_directory("web").exists());
+    assert!(!is_alive(handle.pid().unwrap()));
     assert!(handle.stats().await.is_err());
 }
 
 #[tokio::test]
-async fn two_hundred_tasks_end_each_with_its_own_code() {
-    let host = Host::new();
+async fn two_hundred_concurrent_tasks_report_their_own_exit_codes() {
+    let host = TestHost::new();
     let starts = (0..200).map(|number| {
         let task = format!("t{number}");
         let spec = host.spec(&task, &format!("exit {}", number % 100));
@@ -167,17 +167,17 @@ async fn two_hundred_tasks_end_each_with_its_own_code() {
 pub async fn join_all<T>(futures: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut pending: Vec<_> = futures.map(|future| (Box::pin(future), None)).collect();
     std::future::poll_fn(|context| {
-        let mut waiting = false;
-        for (future, done) in &mut pending {
-            if done.is_none() {
+        let mut is_pending = false;
+        for (future, output) in &mut pending {
+            if output.is_none() {
                 match future.as_mut().poll(context) {
-                    std::task::Poll::Ready(value) => *done = Some(value),
-                    std::task::Poll::Pending => waiting = true,
+                    std::task::Poll::Ready(value) => *output = Some(value),
+                    std::task::Poll::Pending => is_pending = true,
                 }
             }
         }
-        if waiting { std::task::Poll::Pending } else { std::task::Poll::Ready(()) }
+        if is_pending { std::task::Poll::Pending } else { std::task::Poll::Ready(()) }
     })
     .await;
-    pending.into_iter().filter_map(|(_, done)| done).collect()
+    pending.into_iter().filter_map(|(_, output)| output).collect()
 }

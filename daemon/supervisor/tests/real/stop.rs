@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use nomadd_supervisor::{SignalError, Supervisor};
 
-use crate::support::{Host, alive, wait_for_exit, wait_until, with_timeout};
+use crate::support::{TestHost, is_alive, wait_for_exit, wait_until, with_timeout};
 
 #[tokio::test]
-async fn a_signal_reaches_the_task_and_only_a_known_one_is_sent() {
-    let host = Host::new();
+async fn delivers_known_signals_and_rejects_unknown_ones() {
+    let host = TestHost::new();
     let handle = host.start("web", "trap 'echo got; exit 5' USR1; echo ready; while :; do sleep 0.01; done").await;
     wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     assert_eq!(handle.signal(99).await, Err(SignalError::UnknownSignal(99)));
@@ -17,12 +17,12 @@ async fn a_signal_reaches_the_task_and_only_a_known_one_is_sent() {
     handle.signal_by_name("SIGUSR1").await.unwrap();
     assert_eq!(wait_for_exit(&handle).await.exit_code, 5);
     assert_eq!(host.stdout("web"), "ready\ngot\n");
-    assert_eq!(handle.signal(1).await, Err(SignalError::Ended));
+    assert_eq!(handle.signal(1).await, Err(SignalError::TaskExited));
 }
 
 #[tokio::test]
-async fn a_task_that_obeys_its_stop_ends_with_its_own_code() {
-    let host = Host::new();
+async fn graceful_stop_reports_the_tasks_exit_code() {
+    let host = TestHost::new();
     let handle = host.start("web", "trap 'exit 4' INT; echo ready; while :; do sleep 0.01; done").await;
     wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
@@ -31,16 +31,16 @@ async fn a_task_that_obeys_its_stop_ends_with_its_own_code() {
 }
 
 #[tokio::test]
-async fn a_task_that_ignores_its_stop_is_killed_with_all_it_started() {
-    let host = Host::new();
+async fn stop_timeout_kills_the_task_and_its_children() {
+    let host = TestHost::new();
     let script = "trap '' TERM; sh -c 'trap \"\" TERM; echo $$; while :; do sleep 0.01; done' & wait; wait";
     let handle = host.start("web", script).await;
     wait_until("the child prints its PID", || host.stdout("web").ends_with('\n')).await;
-    let child = crate::support::numbers(&host.stdout("web"))[0];
+    let child = crate::support::parse_numbers(&host.stdout("web"))[0];
     handle.stop(15, Duration::from_millis(200)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal, status.oom_killed), (137, 9, false));
-    wait_until("the child has exited", || !alive(child)).await;
+    wait_until("the child has exited", || !is_alive(child)).await;
 }
 
 /// A frozen cgroup, whose processes survive SIGKILL until this is dropped.
@@ -72,11 +72,11 @@ impl Drop for Freezer {
 }
 
 #[tokio::test]
-async fn a_task_has_ended_when_the_last_of_its_processes_has() {
-    let host = Host::new();
+async fn exit_is_reported_only_after_all_processes_have_exited() {
+    let host = TestHost::new();
     let handle = host.start("web", "sleep 1000 & echo $!; until [ -e go ]; do sleep 0.01; done; exit 3").await;
     wait_until("the child prints its PID", || host.stdout("web").ends_with('\n')).await;
-    let child = crate::support::numbers(&host.stdout("web"))[0];
+    let child = crate::support::parse_numbers(&host.stdout("web"))[0];
     let Some(freezer) = Freezer::freeze(child) else {
         eprintln!("SKIPPED: this host has no cgroup v1 freezer");
         return;
@@ -84,29 +84,29 @@ async fn a_task_has_ended_when_the_last_of_its_processes_has() {
     std::fs::write(host.temp_dir.join("go"), "").unwrap();
     let mut conditions = handle.conditions();
     with_timeout(conditions.wait_for(|conditions| conditions.has_stuck_processes)).await.unwrap();
-    assert!(alive(child) && handle.exit_status().is_none());
+    assert!(is_alive(child) && handle.exit_status().is_none());
     drop(freezer);
     let status = wait_for_exit(&handle).await;
-    assert_eq!((status.exit_code, status.error, alive(child)), (3, None, false));
+    assert_eq!((status.exit_code, status.error, is_alive(child)), (3, None, false));
 }
 
 #[tokio::test]
-async fn a_second_stop_may_shorten_the_wait_and_a_kill_ends_it() {
-    let host = Host::new();
-    let ignoring = "trap '' INT; echo ready; while :; do sleep 0.01; done";
-    let handle = host.start("web", ignoring).await;
+async fn a_second_stop_shortens_the_timeout_and_kill_is_immediate() {
+    let host = TestHost::new();
+    let ignore_sigint_script = "trap '' INT; echo ready; while :; do sleep 0.01; done";
+    let handle = host.start("web", ignore_sigint_script).await;
     wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
     handle.stop(2, Duration::from_secs(1000)).await.unwrap();
     handle.stop(2, Duration::from_millis(1)).await.unwrap();
     assert_eq!(wait_for_exit(&handle).await.signal, 9);
-    let handle = host.start("other", ignoring).await;
+    let handle = host.start("other", ignore_sigint_script).await;
     handle.kill().await.unwrap();
     assert_eq!(wait_for_exit(&handle).await.signal, 9);
 }
 
 #[tokio::test]
 async fn a_task_that_is_being_stopped_gets_the_signal_once() {
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "trap 'echo saving' INT; trap 'exit 5' USR1; echo ready; while :; do sleep 0.01; done";
     let handle = host.start("web", script).await;
     wait_until("the traps are set", || host.stdout("web") == "ready\n").await;
@@ -120,29 +120,29 @@ async fn a_task_that_is_being_stopped_gets_the_signal_once() {
 }
 
 #[tokio::test]
-async fn a_task_whose_executor_hangs_gets_its_signal_all_the_same_and_once() {
-    let host = Host::new();
-    let message = host.temp_dir.join("said");
-    let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", message.display());
+async fn stop_signal_is_delivered_once_when_the_executor_hangs() {
+    let host = TestHost::new();
+    let trap_output = host.temp_dir.join("said");
+    let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", trap_output.display());
     let handle = host.start("web", &format!("{traps}; echo ready; while :; do sleep 0.01; done")).await;
     wait_until("the traps are set", || host.stdout("web") == "ready\n").await;
-    let executor = executor_of(&host, "web");
+    let executor = executor_pid(&host, "web");
     // Simulate an executor blocked on the log disk.
     nomadd_executor::process::kill(executor, libc::SIGSTOP).unwrap();
-    assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoAnswer));
+    assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoResponse));
     wait_until("the task has received the signal", || {
-        std::fs::read_to_string(&message).is_ok_and(|message| message == "saving\n")
+        std::fs::read_to_string(&trap_output).is_ok_and(|trap_output| trap_output == "saving\n")
     })
     .await;
     nomadd_executor::process::kill(executor, libc::SIGCONT).unwrap();
     handle.signal(libc::SIGUSR1).await.unwrap();
     assert_eq!(wait_for_exit(&handle).await.exit_code, 5);
-    assert_eq!(std::fs::read_to_string(&message).unwrap(), "saving\n");
+    assert_eq!(std::fs::read_to_string(&trap_output).unwrap(), "saving\n");
 }
 
 #[tokio::test]
 async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
-    let host = Host::new();
+    let host = TestHost::new();
     let mut spec = host.spec("web", "sleep 1000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (1, 1 << 20);
     let handle = host.direct.start(spec).await.unwrap();
@@ -159,22 +159,22 @@ async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
 
 #[tokio::test]
 async fn sigterm_to_an_executor_stops_its_task_gracefully() {
-    let host = Host::new();
+    let host = TestHost::new();
     let handle = host.start("web", "trap 'exit 6' INT; echo ready; while :; do sleep 0.01; done").await;
     wait_until("the trap is set", || host.stdout("web") == "ready\n").await;
-    nomadd_executor::process::kill(executor_of(&host, "web"), libc::SIGTERM).unwrap();
+    nomadd_executor::process::kill(executor_pid(&host, "web"), libc::SIGTERM).unwrap();
     assert_eq!(wait_for_exit(&handle).await.exit_code, 6);
 }
 
 #[tokio::test]
 async fn a_task_interrupted_by_the_host_fails_even_with_exit_code_0() {
-    let host = Host::new();
+    let host = TestHost::new();
     let script = "trap 'exit 0' INT; echo ready; while :; do sleep 0.01; done";
     for (task, by_host, expected) in [("host", true, (143, 15)), ("agent", false, (0, 0))] {
         let handle = host.start(task, script).await;
         wait_until("the trap is set", || host.stdout(task) == "ready\n").await;
         if by_host {
-            nomadd_executor::process::kill(executor_of(&host, task), libc::SIGTERM).unwrap();
+            nomadd_executor::process::kill(executor_pid(&host, task), libc::SIGTERM).unwrap();
         } else {
             handle.stop(2, Duration::from_secs(1000)).await.unwrap();
         }
@@ -185,18 +185,18 @@ async fn a_task_interrupted_by_the_host_fails_even_with_exit_code_0() {
 
 #[tokio::test]
 async fn the_socket_is_removed_before_the_exit_is_reported() {
-    let host = Host::new();
+    let host = TestHost::new();
     // The next run's cgroups would have the same paths and must not be removed with these.
     for _ in 0..50 {
         let handle = host.start("web", "exit 0").await;
         wait_for_exit(&handle).await;
-        assert!(!host.state("web").join(nomadd_executor::SOCKET_FILE).exists());
+        assert!(!host.state_directory("web").join(nomadd_executor::SOCKET_FILE).exists());
     }
 }
 
 /// Returns the executor's process ID from its state file.
-pub fn executor_of(host: &Host, task: &str) -> i32 {
-    let bytes = std::fs::read(host.state(task).join(nomadd_executor::STATE_FILE)).unwrap();
+pub fn executor_pid(host: &TestHost, task: &str) -> i32 {
+    let bytes = std::fs::read(host.state_directory(task).join(nomadd_executor::STATE_FILE)).unwrap();
     let record = nomadd_executor::record::Record::decode(&bytes).unwrap();
     record.require("executor_pid").unwrap()
 }

@@ -10,21 +10,22 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use nomadd_executor::cgroup;
-use nomadd_executor::spec::{Cgroup, Owner};
+use nomadd_executor::spec::{Cgroup, CgroupOwner};
 use nomadd_runtime::Runtime;
 use nomadd_supervisor::{
-    Config, Direct, ExitStatus, Handle, Labels, Limits, LogSpec, ProcessSpec, StartError, Supervisor, TaskHandleId,
+    Config, DirectSupervisor, ExitStatus, Handle, Labels, Limits, LogSpec, ProcessSpec, StartError, Supervisor,
+    TaskHandleId,
 };
 
 /// A timeout that no passing test reaches.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds the executor and the launcher once, because cargo does not build other packages' binaries for tests.
-pub fn executor() -> PathBuf {
+pub fn executor_path() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
-        if let Some(named) = std::env::var_os("NOMADD_EXECUTOR") {
-            return PathBuf::from(named);
+        if let Some(explicit_path) = std::env::var_os("NOMADD_EXECUTOR") {
+            return PathBuf::from(explicit_path);
         }
         let program = std::env::current_exe().unwrap();
         let target_dir = program.parent().unwrap().parent().unwrap();
@@ -45,40 +46,41 @@ pub fn executor() -> PathBuf {
 }
 
 /// One test's directory and supervisor, cleaned up on drop.
-pub struct Host {
+pub struct TestHost {
     pub temp_dir: PathBuf,
-    pub parent: String,
-    pub direct: Direct,
-    remove: bool,
+    pub cgroup_parent: String,
+    pub direct: DirectSupervisor,
+    cleanup_on_drop: bool,
 }
 
-impl Host {
+impl TestHost {
     pub fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("nomadd-test-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let mut host = Self::at(std::env::temp_dir().join(&name), &name);
-        host.remove = true;
+        let mut host = Self::open(std::env::temp_dir().join(&name), &name);
+        host.cleanup_on_drop = true;
         host
     }
 
     /// Opens the same directory and cgroup as another agent would.
-    pub fn at(temp_dir: PathBuf, parent: &str) -> Self {
+    pub fn open(temp_dir: PathBuf, cgroup_parent: &str) -> Self {
         fs::create_dir_all(temp_dir.join("logs")).unwrap();
-        let config = Config { cgroup_parent: parent.to_owned(), executor: Some(executor()), ..Config::default() };
-        let direct = Direct::new(&config, Runtime::real(2)).unwrap();
-        Self { temp_dir, parent: parent.to_owned(), direct, remove: false }
+        let config =
+            Config { cgroup_parent: cgroup_parent.to_owned(), executor: Some(executor_path()), ..Config::default() };
+        let direct = DirectSupervisor::new(&config, Runtime::real(2)).unwrap();
+        Self { temp_dir, cgroup_parent: cgroup_parent.to_owned(), direct, cleanup_on_drop: false }
     }
 
     /// Simulates an agent restart.
     pub fn restarted(&self) -> Self {
-        Self::at(self.temp_dir.clone(), &self.parent)
+        Self::open(self.temp_dir.clone(), &self.cgroup_parent)
     }
 
     pub fn id(task: &str) -> TaskHandleId {
         TaskHandleId::new("0a1b2c3d-1111-2222-3333-444455556666", task)
     }
 
-    pub fn state(&self, task: &str) -> PathBuf {
+    pub fn state_directory(&self, task: &str) -> PathBuf {
         self.temp_dir.join("state").join(task)
     }
 
@@ -106,7 +108,7 @@ impl Host {
             rlimits: Vec::new(),
             network: None,
             umask: 0o022,
-            state_directory: self.state(task),
+            state_directory: self.state_directory(task),
             kill_signal: 2,
             kill_timeout: TIMEOUT,
         }
@@ -143,16 +145,16 @@ impl Host {
 
     /// The cgroup directories of a task that exist.
     pub fn cgroups(&self, task: &str) -> Vec<PathBuf> {
-        let name = Path::new(&self.parent).join(Self::id(task).cgroup_name());
+        let name = Path::new(&self.cgroup_parent).join(Self::id(task).cgroup_name());
         self.roots().into_iter().map(|root| root.join(&name)).filter(|path| path.is_dir()).collect()
     }
 
     /// Lists the processes in the task's cgroups.
-    pub fn members(&self, task: &str) -> Vec<i32> {
+    pub fn member_pids(&self, task: &str) -> Vec<i32> {
         let mut pids: Vec<i32> = self
             .cgroups(task)
             .iter()
-            .flat_map(|path| numbers(&fs::read_to_string(path.join("cgroup.procs")).unwrap_or_default()))
+            .flat_map(|path| parse_numbers(&fs::read_to_string(path.join("cgroup.procs")).unwrap_or_default()))
             .collect();
         pids.sort_unstable();
         pids.dedup();
@@ -165,15 +167,15 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for TestHost {
     fn drop(&mut self) {
-        if !self.remove {
+        if !self.cleanup_on_drop {
             return;
         }
         // A failed test leaves its tasks running.
-        let task_cgroup = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
+        let task_cgroup = |directory| Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() };
         for root in self.roots() {
-            let parent = root.join(&self.parent);
+            let parent = root.join(&self.cgroup_parent);
             let tasks = fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path());
             cgroup::remove(&tasks.filter(|path| path.is_dir()).map(task_cgroup).collect::<Vec<_>>());
             drop(fs::remove_dir(parent));
@@ -184,13 +186,13 @@ impl Drop for Host {
 
 /// Creates an executable. A child process writes it, because a process forked by another test could inherit the write
 /// descriptor and make execution fail with `ETXTBSY`.
-pub fn program(path: &Path, content: &[u8]) {
-    let draft = path.with_extension("draft");
-    fs::write(&draft, content).unwrap();
-    assert!(Command::new("install").args(["-m", "755"]).arg(&draft).arg(path).status().unwrap().success());
+pub fn write_executable(path: &Path, content: &[u8]) {
+    let temp_file = path.with_extension("draft");
+    fs::write(&temp_file, content).unwrap();
+    assert!(Command::new("install").args(["-m", "755"]).arg(&temp_file).arg(path).status().unwrap().success());
 }
 
-pub fn numbers(text: &str) -> Vec<i32> {
+pub fn parse_numbers(text: &str) -> Vec<i32> {
     text.split_whitespace().filter_map(|number| number.parse().ok()).collect()
 }
 
@@ -203,16 +205,16 @@ pub async fn wait_for_exit(handle: &Handle) -> ExitStatus {
 }
 
 /// Polls until the condition holds.
-pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Returns whether a process is running and not a zombie.
-pub fn alive(pid: i32) -> bool {
+pub fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }

@@ -45,15 +45,15 @@ impl Checksum {
     /// Reads `ALGORITHM:HEX`, `HEX` or `file:URL`.
     pub fn parse(text: &str) -> Result<Self, SourceError> {
         let invalid = |reason: &str| option_error("checksum", reason);
-        let forms = "must be md5, sha1, sha256 or sha512, a colon and the sum, or file: and an http(s) URL";
+        let usage = "must be md5, sha1, sha256 or sha512, a colon and the sum, or file: and an http(s) URL";
         let Some((name, value)) = text.trim().split_once(':') else {
-            return Sum::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(forms));
+            return Sum::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(usage));
         };
         if name == "file" && (value.starts_with("http://") || value.starts_with("https://")) {
             return Ok(Self::List(value.to_owned()));
         }
-        let known = ALGORITHMS.into_iter().find(|(_, known, _)| known.eq_ignore_ascii_case(name));
-        let (algorithm, name, digits) = known.ok_or_else(|| invalid(forms))?;
+        let entry = ALGORITHMS.into_iter().find(|(_, entry, _)| entry.eq_ignore_ascii_case(name));
+        let (algorithm, name, digits) = entry.ok_or_else(|| invalid(usage))?;
         let sum = Sum::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
         sum.map(Self::Sum).ok_or_else(|| invalid(&format!("must have {digits} hexadecimal digits after {name}:")))
     }
@@ -68,12 +68,12 @@ impl Sum {
 
     /// Finds the sum of a file in a list with lines `HEX  NAME`, `HEX *NAME` or `SHA256 (NAME) = HEX`. A line with only
     /// a sum matches any file. The list may be UTF-8 or UTF-16, as PowerShell writes it.
-    pub fn find(list: &[u8], name: &str) -> Option<Self> {
+    pub fn find_in_list(list: &[u8], name: &str) -> Option<Self> {
         // Names outside ASCII are rare in such lists, so UTF-16 is read by dropping its zero bytes.
         let bytes: Vec<u8> = list.iter().copied().filter(|byte| *byte != 0).collect();
         let text = String::from_utf8_lossy(&bytes);
         let lines = text.trim_start_matches(['\u{feff}', '\u{fffd}']).split(['\n', '\r']);
-        let entries: Vec<(Self, &str)> = lines.filter_map(entry).collect();
+        let entries: Vec<(Self, &str)> = lines.filter_map(parse_list_line).collect();
         let exact = entries.iter().find(|(_, file)| file.trim_start_matches("./") == name);
         let by_basename =
             || entries.iter().find(|(_, file)| matches!(*file, "" | "-") || file.rsplit('/').next() == Some(name));
@@ -81,14 +81,14 @@ impl Sum {
     }
 }
 
-fn entry(line: &str) -> Option<(Sum, &str)> {
+fn parse_list_line(line: &str) -> Option<(Sum, &str)> {
     let line = line.trim();
     let (hex, file) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     if let Some(sum) = Sum::from_hex(hex) {
         return Some((sum, file.trim_start().trim_start_matches('*')));
     }
-    let (head, hex) = line.rsplit_once('=')?;
-    Some((Sum::from_hex(hex.trim())?, head.trim_end().strip_suffix(')')?.split_once('(')?.1))
+    let (prefix, hex) = line.rsplit_once('=')?;
+    Some((Sum::from_hex(hex.trim())?, prefix.trim_end().strip_suffix(')')?.split_once('(')?.1))
 }
 
 #[cfg(test)]
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_as_tools_and_editors_write_them() {
+    fn parses_gnu_bsd_bare_and_utf16_checksum_files() {
         let (expected, other) = ("AB".repeat(32), "cd".repeat(32));
         let gnu = format!("{other}  old/a b.zip\r\n{expected} *./a b.zip\r\n");
         let utf16: Vec<u8> =
@@ -104,8 +104,11 @@ mod tests {
         let texts =
             [gnu, format!("\u{feff}{expected}\n"), format!("SHA256 (x) = {other}\nSHA256 (dist/a b.zip) = {expected}")];
         for list in texts.map(String::into_bytes).into_iter().chain([utf16]) {
-            assert_eq!(Sum::find(&list, "a b.zip"), Some(Sum { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) }));
+            assert_eq!(
+                Sum::find_in_list(&list, "a b.zip"),
+                Some(Sum { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) })
+            );
         }
-        assert_eq!(Sum::find(format!("{other}  b.zip").as_bytes(), "a.zip"), None);
+        assert_eq!(Sum::find_in_list(format!("{other}  b.zip").as_bytes(), "a.zip"), None);
     }
 }

@@ -64,11 +64,11 @@ impl Format {
     }
 
     /// Parses the value of the `archive` option.
-    pub(super) fn named(name: &str) -> Result<Option<Self>, SourceError> {
+    pub(super) fn from_option(name: &str) -> Result<Option<Self>, SourceError> {
         if matches!(name.to_ascii_lowercase().as_str(), "false" | "0" | "f" | "-") {
             return Ok(None);
         }
-        match FORMATS.iter().find(|(known, _)| *known == name) {
+        match FORMATS.iter().find(|(extension, _)| *extension == name) {
             Some((_, format)) => Ok(Some(*format)),
             None => Err(option_error(
                 "archive",

@@ -32,26 +32,28 @@ impl Location {
         if source.contains(char::is_control) {
             return Err(SourceError::Malformed);
         }
-        let (forced, rest) = split_getter(source);
+        let (forced_getter, rest) = split_getter(source);
         let rest = rest.split('#').next().unwrap_or_default();
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (scheme, rest) = split_scheme(rest);
         let (rest, subdirectory) = rest.split_once("//").unwrap_or((rest, ""));
-        let (scheme, rest, inner, detected) = match scheme.to_ascii_lowercase().as_str() {
-            "" => expand(rest)?,
+        let (scheme, rest, implied_subdirectory, detected_getter) = match scheme.to_ascii_lowercase().as_str() {
+            "" => expand_short_form(rest)?,
             "s3" => ("https", rest.to_owned(), "", "s3"),
             "http" => ("http", rest.to_owned(), "", "http"),
             "https" => ("https", rest.to_owned(), "", "http"),
             "git" => ("git", rest.to_owned(), "", "git"),
             "ssh" => ("ssh", rest.to_owned(), "", "git"),
-            other => return Err(unsupported(other)),
+            other => return Err(unsupported_scheme(other)),
         };
-        let getter = match forced.unwrap_or(detected) {
+        let getter = match forced_getter.unwrap_or(detected_getter) {
             "git" => Getter::Git,
-            "http" | "https" | "s3" if detected == "git" && scheme != "https" => return Err(SourceError::Malformed),
+            "http" | "https" | "s3" if detected_getter == "git" && scheme != "https" => {
+                return Err(SourceError::Malformed);
+            }
             "http" | "https" => Getter::Http,
             "s3" => Getter::S3,
-            other => return Err(unsupported(other)),
+            other => return Err(unsupported_scheme(other)),
         };
         // ssh would parse a host or user that starts with a dash as an option.
         let authority = rest.split('/').next().unwrap_or_default();
@@ -60,7 +62,8 @@ impl Location {
         {
             return Err(SourceError::Malformed);
         }
-        let parts = inner.split('/').chain(subdirectory.split('/')).filter(|part| !matches!(*part, "" | "."));
+        let parts =
+            implied_subdirectory.split('/').chain(subdirectory.split('/')).filter(|part| !matches!(*part, "" | "."));
         let subdirectory: Vec<String> = parts.map(str::to_owned).collect();
         if subdirectory.iter().any(|part| part == "..") {
             return Err(SourceError::Conflict("the subdirectory after '//' in the source must not contain '..'"));
@@ -70,7 +73,7 @@ impl Location {
 }
 
 /// The path of a URL without a query, without its first slash.
-pub(super) fn path_of(url: &str) -> &str {
+pub(super) fn url_path(url: &str) -> &str {
     split_scheme(url).1.split_once('/').map_or("", |(_, path)| path)
 }
 
@@ -84,29 +87,32 @@ pub fn redact(source: &str) -> String {
     // A slash in a password ends the authority early, so the password looks like a non-numeric port.
     let has_password = !authority.starts_with('[')
         && authority.split_once(':').is_some_and(|(user, port)| !user.contains('@') && port.parse::<u16>().is_err());
-    let at = match authority.rfind('@') {
-        Some(at) if has_password || !scheme.is_empty() => Some(at),
+    let at_sign = match authority.rfind('@') {
+        Some(at_sign) if has_password || !scheme.is_empty() => Some(at_sign),
         None if has_password => rest.rfind('@'),
         _ => None,
     };
-    let rest = at.map_or(rest, |at| &rest[at + 1..]).split(['?', '#']).next().unwrap_or_default();
-    prefix.chars().chain(rest.chars()).filter(|letter| !letter.is_control()).take(500).collect()
+    let rest = at_sign.map_or(rest, |at_sign| &rest[at_sign + 1..]).split(['?', '#']).next().unwrap_or_default();
+    prefix.chars().chain(rest.chars()).filter(|character| !character.is_control()).take(500).collect()
 }
 
-fn is_word(text: &str) -> bool {
+fn is_scheme_name(text: &str) -> bool {
     (1..=20).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'+')
 }
 
 fn split_getter(source: &str) -> (Option<&str>, &str) {
-    source.split_once("::").filter(|(name, _)| is_word(name)).map_or((None, source), |(name, rest)| (Some(name), rest))
+    source
+        .split_once("::")
+        .filter(|(name, _)| is_scheme_name(name))
+        .map_or((None, source), |(name, rest)| (Some(name), rest))
 }
 
 fn split_scheme(url: &str) -> (&str, &str) {
-    url.split_once("://").filter(|(scheme, _)| is_word(scheme)).unwrap_or(("", url))
+    url.split_once("://").filter(|(scheme, _)| is_scheme_name(scheme)).unwrap_or(("", url))
 }
 
 /// The scheme, the rest of the URL, a subdirectory and the getter of a source without a scheme.
-fn expand(text: &str) -> Result<(&'static str, String, &str, &'static str), SourceError> {
+fn expand_short_form(text: &str) -> Result<(&'static str, String, &str, &'static str), SourceError> {
     let (host, path) = text.split_once('/').unwrap_or((text, ""));
     if GIT_HOSTS.contains(&host) {
         let mut parts = path.splitn(3, '/');
@@ -118,18 +124,18 @@ fn expand(text: &str) -> Result<(&'static str, String, &str, &'static str), Sour
         return Ok(("https", text.to_owned(), "", "s3"));
     }
     if host.ends_with(".googleapis.com") {
-        return Err(unsupported("gcs"));
+        return Err(unsupported_scheme("gcs"));
     }
     match text.split_once(':') {
         Some((login, path)) if login.contains('@') && !login.contains('/') => {
             Ok(("ssh", format!("{login}/{}", path.trim_start_matches('/')), "", "git"))
         }
-        _ if matches!(host, "" | "." | "..") => Err(unsupported("file")),
+        _ if matches!(host, "" | "." | "..") => Err(unsupported_scheme("file")),
         _ => Err(SourceError::Malformed),
     }
 }
 
-fn unsupported(scheme: &str) -> SourceError {
+fn unsupported_scheme(scheme: &str) -> SourceError {
     let advice = match scheme {
         "file" => "use a host volume or a template for files of the node",
         "hg" => "download an archive of the repository over https",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::keys;
 use crate::reference::Reference;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// A task's image settings.
 #[derive(Clone, PartialEq, Eq)]
@@ -27,21 +27,21 @@ pub struct ImageSource {
 
 impl ImageSource {
     /// Reads and checks the keys that concern the image.
-    pub fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
-        let name = config.text("image");
+    pub fn read(config: &ConfigReader<'_>) -> Result<Self, ConfigError> {
+        let name = config.string("image");
         let reference =
             Reference::parse(&name).map_err(|error| config.error("image", &format!("is invalid: {error}")))?;
         let (mut task_auth, mut insecure) = (None, false);
         for auth in config.blocks("auth", &keys::AUTH)? {
-            let (user, server) = (auth.text("username"), auth.text("server_address"));
-            if !server.is_empty() && !is_server(&server, reference.registry()) {
+            let (user, server) = (auth.string("username"), auth.string("server_address"));
+            if !server.is_empty() && !matches_registry(&server, reference.registry()) {
                 let reason = format!("is {server:?}, but the image's registry is {:?}", reference.registry());
                 return Err(config.error("auth.server_address", &reason));
             }
             insecure = auth.is_false("tls_verify");
-            task_auth = (!user.is_empty()).then(|| (user, auth.text("password")));
+            task_auth = (!user.is_empty()).then(|| (user, auth.string("password")));
         }
-        let policy = config.text("image_pull_policy");
+        let policy = config.string("image_pull_policy");
         let force_pull = match policy.as_str() {
             "" | "missing" => false,
             "always" | "newer" => true,
@@ -51,7 +51,7 @@ impl ImageSource {
             }
         };
         let is_floating_tag = policy.is_empty() && reference.is_latest();
-        let load = Some(config.text("load")).filter(|path| !path.is_empty());
+        let load = Some(config.string("load")).filter(|path| !path.is_empty());
         // A stored image with this tag is the registry's, not the archive's. A digest identifies the same image in
         // both.
         let may_differ_from_stored = load.is_some() && reference.digest().is_none();
@@ -61,18 +61,18 @@ impl ImageSource {
             soft_fail: config.is_true("auth_soft_fail"),
             force_pull: force_pull || is_floating_tag || may_differ_from_stored || config.is_true("force_pull"),
             load,
-            timeout: config.time("image_pull_timeout"),
+            timeout: config.duration("image_pull_timeout"),
             reference,
         })
     }
 }
 
 /// Whether a server's address in `auth` is the registry of an image.
-fn is_server(server: &str, registry: &str) -> bool {
-    let bare = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
-    let host = bare.split('/').next().unwrap_or(bare);
-    let hub = ["docker.io", "index.docker.io", "registry-1.docker.io", "hub.docker.com"];
-    host.eq_ignore_ascii_case(registry) || (hub.contains(&host) && hub.contains(&registry))
+fn matches_registry(server: &str, registry: &str) -> bool {
+    let without_scheme = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
+    let host = without_scheme.split('/').next().unwrap_or(without_scheme);
+    let docker_hub_hosts = ["docker.io", "index.docker.io", "registry-1.docker.io", "hub.docker.com"];
+    host.eq_ignore_ascii_case(registry) || (docker_hub_hosts.contains(&host) && docker_hub_hosts.contains(&registry))
 }
 
 #[cfg(test)]
@@ -83,13 +83,13 @@ mod tests {
     use crate::digest::Digest;
 
     #[test]
-    fn an_archive_is_read_whatever_the_host_has_by_its_images_tag() {
+    fn a_tagged_archive_is_loaded_even_if_the_tag_is_already_stored() {
         let force_pull = |config: Value| {
-            ImageSource::read(&Reader::interpolated("docker", &keys::KEYS, &config).unwrap()).unwrap().force_pull
+            ImageSource::read(&ConfigReader::interpolated("docker", &keys::KEYS, &config).unwrap()).unwrap().force_pull
         };
         assert!(force_pull(json!({"image": "redis:7", "load": "image.tar"})));
         assert!(!force_pull(json!({"image": "redis:7"})));
-        let pinned = format!("redis@{}", Digest::of(b"x"));
+        let pinned = format!("redis@{}", Digest::compute(b"x"));
         assert!(!force_pull(json!({"image": pinned, "load": "image.tar"})));
     }
 }

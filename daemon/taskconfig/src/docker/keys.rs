@@ -1,123 +1,130 @@
 //! The `config` keys of Nomad's docker driver, and the reasons for those that are unsupported.
 
-use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
+use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind, key};
 
 /// `auth`.
 pub const AUTH: [Key; 5] = [
-    key("username", Kind::Text),
-    key("password", Kind::Text),
-    key("email", Kind::Text),
-    key("server_address", Kind::Text),
-    key("tls_verify", Kind::Bool),
+    key("username", ValueKind::Str),
+    key("password", ValueKind::Str),
+    key("email", ValueKind::Str),
+    key("server_address", ValueKind::Str),
+    key("tls_verify", ValueKind::Bool),
 ];
 /// `devices`.
 pub const DEVICES: [Key; 3] = [
-    Key { name: "host_path", kind: Kind::Text, need: Presence::Required },
-    key("container_path", Kind::Text),
-    key("cgroup_permissions", Kind::Text),
+    Key { name: "host_path", kind: ValueKind::Str, presence: Presence::Required },
+    key("container_path", ValueKind::Str),
+    key("cgroup_permissions", ValueKind::Str),
 ];
 /// `logging`.
-pub const LOGGING: [Key; 4] =
-    [key("type", Kind::Text), key("driver", Kind::Text), key("config", Kind::Map), key("options", Kind::Map)];
+pub const LOGGING: [Key; 4] = [
+    key("type", ValueKind::Str),
+    key("driver", ValueKind::Str),
+    key("config", ValueKind::Map),
+    key("options", ValueKind::Map),
+];
 /// `mount` and `mounts`.
 pub const MOUNT: [Key; 7] = [
-    key("type", Kind::Text),
-    Key { name: "target", kind: Kind::Text, need: Presence::Required },
-    key("source", Kind::Text),
-    key("readonly", Kind::Bool),
-    key("bind_options", Kind::Blocks(&BIND)),
-    key("tmpfs_options", Kind::Blocks(&TMPFS)),
-    key("volume_options", Kind::Blocks(&VOLUME)),
+    key("type", ValueKind::Str),
+    Key { name: "target", kind: ValueKind::Str, presence: Presence::Required },
+    key("source", ValueKind::Str),
+    key("readonly", ValueKind::Bool),
+    key("bind_options", ValueKind::Blocks(&BIND)),
+    key("tmpfs_options", ValueKind::Blocks(&TMPFS)),
+    key("volume_options", ValueKind::Blocks(&VOLUME)),
 ];
 /// `bind_options`.
-pub const BIND: [Key; 1] = [key("propagation", Kind::Text)];
+pub const BIND: [Key; 1] = [key("propagation", ValueKind::Str)];
 /// `tmpfs_options`.
-pub const TMPFS: [Key; 2] = [key("size", Kind::Number), key("mode", Kind::Number)];
+pub const TMPFS: [Key; 2] = [key("size", ValueKind::Number), key("mode", ValueKind::Number)];
 /// `volume_options`.
-pub const VOLUME: [Key; 3] =
-    [key("no_copy", Kind::Bool), key("labels", Kind::Map), key("driver_config", Kind::Blocks(&VOLUME_DRIVER))];
+pub const VOLUME: [Key; 3] = [
+    key("no_copy", ValueKind::Bool),
+    key("labels", ValueKind::Map),
+    key("driver_config", ValueKind::Blocks(&VOLUME_DRIVER)),
+];
 /// `driver_config`.
-pub const VOLUME_DRIVER: [Key; 2] = [key("name", Kind::Text), key("options", Kind::Map)];
+pub const VOLUME_DRIVER: [Key; 2] = [key("name", ValueKind::Str), key("options", ValueKind::Map)];
 /// `healthchecks`.
-pub const HEALTHCHECKS: [Key; 1] = [key("disable", Kind::Bool)];
+pub const HEALTHCHECKS: [Key; 1] = [key("disable", ValueKind::Bool)];
 
 /// All keys.
 pub const KEYS: [Key; 74] = [
-    Key { name: "image", kind: Kind::Text, need: Presence::Required },
-    key("advertise_ipv6_address", Kind::Bool),
-    key("args", Kind::Texts),
-    key("auth", Kind::Blocks(&AUTH)),
-    key("auth_soft_fail", Kind::Bool),
-    key("cap_add", Kind::Texts),
-    key("cap_drop", Kind::Texts),
-    key("cgroupns", Kind::Text),
-    key("command", Kind::Text),
-    key("container_exists_attempts", Kind::Number),
-    key("cpu_cfs_period", Kind::Number),
-    key("cpu_hard_limit", Kind::Bool),
-    key("cpuset_cpus", Kind::Text),
-    key("devices", Kind::BlocksOrTexts(&DEVICES)),
-    key("dns_options", Kind::Texts),
-    key("dns_search_domains", Kind::Texts),
-    key("dns_servers", Kind::Texts),
-    key("entrypoint", Kind::Texts),
-    key("extra_hosts", Kind::Texts),
-    key("force_pull", Kind::Bool),
-    key("group_add", Kind::Texts),
-    key("healthchecks", Kind::Blocks(&HEALTHCHECKS)),
-    key("hostname", Kind::Text),
-    key("image_pull_timeout", Kind::Time),
-    key("init", Kind::Bool),
-    key("interactive", Kind::Bool),
-    key("ipc_mode", Kind::Text),
-    key("ipv4_address", Kind::Text),
-    key("ipv6_address", Kind::Text),
-    key("isolation", Kind::Text),
-    key("labels", Kind::Map),
-    key("load", Kind::Text),
-    key("logging", Kind::Blocks(&LOGGING)),
-    key("mac_address", Kind::Text),
-    key("memory_hard_limit", Kind::Number),
-    key("mount", Kind::Blocks(&MOUNT)),
-    key("mounts", Kind::Blocks(&MOUNT)),
-    key("network_aliases", Kind::Texts),
-    key("network_mode", Kind::Text),
-    key("oom_score_adj", Kind::Number),
-    key("pid_mode", Kind::Text),
-    key("pids_limit", Kind::Number),
-    key("port_map", Kind::Map),
-    key("ports", Kind::Texts),
-    key("privileged", Kind::Bool),
-    key("readonly_rootfs", Kind::Bool),
-    key("runtime", Kind::Text),
-    key("security_opt", Kind::Texts),
-    key("shm_size", Kind::Size),
-    key("storage_opt", Kind::Map),
-    key("sysctl", Kind::Map),
-    key("tty", Kind::Bool),
-    key("ulimit", Kind::Map),
-    key("userns_mode", Kind::Text),
-    key("uts_mode", Kind::Text),
-    key("volume_driver", Kind::Text),
-    key("volumes", Kind::Texts),
-    key("work_dir", Kind::Text),
+    Key { name: "image", kind: ValueKind::Str, presence: Presence::Required },
+    key("advertise_ipv6_address", ValueKind::Bool),
+    key("args", ValueKind::TextList),
+    key("auth", ValueKind::Blocks(&AUTH)),
+    key("auth_soft_fail", ValueKind::Bool),
+    key("cap_add", ValueKind::TextList),
+    key("cap_drop", ValueKind::TextList),
+    key("cgroupns", ValueKind::Str),
+    key("command", ValueKind::Str),
+    key("container_exists_attempts", ValueKind::Number),
+    key("cpu_cfs_period", ValueKind::Number),
+    key("cpu_hard_limit", ValueKind::Bool),
+    key("cpuset_cpus", ValueKind::Str),
+    key("devices", ValueKind::BlocksOrTextList(&DEVICES)),
+    key("dns_options", ValueKind::TextList),
+    key("dns_search_domains", ValueKind::TextList),
+    key("dns_servers", ValueKind::TextList),
+    key("entrypoint", ValueKind::TextList),
+    key("extra_hosts", ValueKind::TextList),
+    key("force_pull", ValueKind::Bool),
+    key("group_add", ValueKind::TextList),
+    key("healthchecks", ValueKind::Blocks(&HEALTHCHECKS)),
+    key("hostname", ValueKind::Str),
+    key("image_pull_timeout", ValueKind::Duration),
+    key("init", ValueKind::Bool),
+    key("interactive", ValueKind::Bool),
+    key("ipc_mode", ValueKind::Str),
+    key("ipv4_address", ValueKind::Str),
+    key("ipv6_address", ValueKind::Str),
+    key("isolation", ValueKind::Str),
+    key("labels", ValueKind::Map),
+    key("load", ValueKind::Str),
+    key("logging", ValueKind::Blocks(&LOGGING)),
+    key("mac_address", ValueKind::Str),
+    key("memory_hard_limit", ValueKind::Number),
+    key("mount", ValueKind::Blocks(&MOUNT)),
+    key("mounts", ValueKind::Blocks(&MOUNT)),
+    key("network_aliases", ValueKind::TextList),
+    key("network_mode", ValueKind::Str),
+    key("oom_score_adj", ValueKind::Number),
+    key("pid_mode", ValueKind::Str),
+    key("pids_limit", ValueKind::Number),
+    key("port_map", ValueKind::Map),
+    key("ports", ValueKind::TextList),
+    key("privileged", ValueKind::Bool),
+    key("readonly_rootfs", ValueKind::Bool),
+    key("runtime", ValueKind::Str),
+    key("security_opt", ValueKind::TextList),
+    key("shm_size", ValueKind::Size),
+    key("storage_opt", ValueKind::Map),
+    key("sysctl", ValueKind::Map),
+    key("tty", ValueKind::Bool),
+    key("ulimit", ValueKind::Map),
+    key("userns_mode", ValueKind::Str),
+    key("uts_mode", ValueKind::Str),
+    key("volume_driver", ValueKind::Str),
+    key("volumes", ValueKind::TextList),
+    key("work_dir", ValueKind::Str),
     // Keys of podman's driver.
-    key("apparmor_profile", Kind::Text),
-    key("arch", Kind::Text),
-    key("init_path", Kind::Text),
-    key("memory_reservation", Kind::Size),
-    key("memory_swap", Kind::Size),
-    key("memory_swappiness", Kind::Number),
-    key("os", Kind::Text),
-    key("selinux_opts", Kind::Texts),
-    key("socket", Kind::Text),
-    key("static_ips", Kind::Texts),
-    key("static_macs", Kind::Texts),
-    key("userns", Kind::Text),
-    key("variant", Kind::Text),
-    key("image_pull_policy", Kind::Text),
-    key("tmpfs", Kind::Texts),
-    key("working_dir", Kind::Text),
+    key("apparmor_profile", ValueKind::Str),
+    key("arch", ValueKind::Str),
+    key("init_path", ValueKind::Str),
+    key("memory_reservation", ValueKind::Size),
+    key("memory_swap", ValueKind::Size),
+    key("memory_swappiness", ValueKind::Number),
+    key("os", ValueKind::Str),
+    key("selinux_opts", ValueKind::TextList),
+    key("socket", ValueKind::Str),
+    key("static_ips", ValueKind::TextList),
+    key("static_macs", ValueKind::TextList),
+    key("userns", ValueKind::Str),
+    key("variant", ValueKind::Str),
+    key("image_pull_policy", ValueKind::Str),
+    key("tmpfs", ValueKind::TextList),
+    key("working_dir", ValueKind::Str),
 ];
 
 /// The unsupported string keys, each with an alternative.
@@ -143,9 +150,9 @@ fn is_default(key: &str, value: &str) -> bool {
 }
 
 /// Rejects unsupported settings.
-pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
+pub fn reject_unsupported(config: &ConfigReader<'_>) -> Result<(), ConfigError> {
     for (key, reason) in UNSUPPORTED {
-        let value = config.text(key);
+        let value = config.string(key);
         if !is_default(key, &value) {
             return Err(config.error(key, reason));
         }
@@ -153,7 +160,7 @@ pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
     if config.is_true("advertise_ipv6_address") {
         return Err(config.error("advertise_ipv6_address", "is not supported: use a group network with IPv6"));
     }
-    if !config.texts("network_aliases").is_empty() {
+    if !config.strings("network_aliases").is_empty() {
         return Err(config
             .error("network_aliases", "is not supported: Docker's embedded DNS is not available; use service blocks"));
     }
@@ -164,7 +171,7 @@ pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
              volume",
         ));
     }
-    let runtime = config.text("runtime");
+    let runtime = config.string("runtime");
     if !matches!(runtime.as_str(), "" | "runc" | "crun" | "youki") {
         let alternative = match runtime.as_str() {
             "nvidia" => {
@@ -177,17 +184,17 @@ pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
         );
         return Err(config.error("runtime", &reason));
     }
-    for option in config.texts("security_opt") {
-        let known = ["no-new-privileges", "seccomp=unconfined", "apparmor=unconfined", "label=disable"];
-        let switch = ["no-new-privileges=true", "no-new-privileges=false"];
+    for option in config.strings("security_opt") {
+        let supported = ["no-new-privileges", "seccomp=unconfined", "apparmor=unconfined", "label=disable"];
+        let boolean_forms = ["no-new-privileges=true", "no-new-privileges=false"];
         let normalized = option.replacen(':', "=", 1);
-        let profile = ["seccomp=", "apparmor="]
+        let names_profile = ["seccomp=", "apparmor="]
             .iter()
             .any(|key| normalized.strip_prefix(key).is_some_and(|name| !name.is_empty()));
-        if !profile && !known.contains(&&*normalized) && !switch.contains(&&*normalized) {
-            let known = known.join(", ");
+        if !names_profile && !supported.contains(&&*normalized) && !boolean_forms.contains(&&*normalized) {
+            let supported = supported.join(", ");
             let reason = format!(
-                "contains {option:?}; supported are {known}, no-new-privileges=false, apparmor=PROFILE and \
+                "contains {option:?}; supported are {supported}, no-new-privileges=false, apparmor=PROFILE and \
                  seccomp=FILE"
             );
             return Err(config.error("security_opt", &reason));
@@ -195,7 +202,7 @@ pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
     }
     for logging in config.blocks("logging", &LOGGING)? {
         for key in ["type", "driver"] {
-            let kind = logging.text(key);
+            let kind = logging.string(key);
             if !matches!(kind.as_str(), "" | "none" | "json-file" | "local" | "journald" | "nomad") {
                 let reason = format!(
                     "names the log driver {kind:?}; output goes to the task's log files and the journal, or nowhere with \"none\""
@@ -215,7 +222,7 @@ mod tests {
 
     fn check(mut config: Value) -> Result<(), String> {
         config["image"] = json!("x");
-        let config = Reader::as_written("docker", &KEYS, &config).unwrap();
+        let config = ConfigReader::as_written("docker", &KEYS, &config).unwrap();
         reject_unsupported(&config).map_err(|error| error.to_string())
     }
 

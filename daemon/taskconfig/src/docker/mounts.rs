@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::keys;
-use crate::schema::{ConfigError, Reader, parse_size};
+use crate::schema::{ConfigError, ConfigReader, parse_size};
 
 /// One mount of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct MountConfig {
     /// The source of the mount.
     pub source: MountSource,
     /// The path in the container.
-    pub target: PathBuf,
+    pub container_path: PathBuf,
     /// Whether the mount is read-only.
     pub readonly: bool,
     /// Whether set-user-id bits are ignored on it.
@@ -62,18 +62,18 @@ pub struct Tmpfs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPath {
     /// Absolute, or relative to the task's directory.
-    pub text: String,
+    pub path: String,
     /// Whether a missing one is created as a directory, as Docker does for `volumes`.
     pub create: bool,
     /// Whether submounts are included.
     pub recursive: bool,
     /// The mount propagation.
-    pub sharing: Sharing,
+    pub propagation: BindPropagation,
 }
 
 /// The propagation of a bind mount, in the kernel's terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sharing {
+pub enum BindPropagation {
     /// No propagation.
     Private,
     /// The host's mounts appear in the container.
@@ -100,27 +100,27 @@ impl fmt::Debug for Filesystem {
 }
 
 /// All mounts of a configuration in their order, each with the key that names it.
-pub fn read(config: &Reader<'_>) -> Result<Vec<(&'static str, MountConfig)>, ConfigError> {
-    let mut all = Vec::new();
-    let has_driver = !config.text("volume_driver").is_empty();
-    for text in config.texts("volumes") {
-        all.push(("volumes", volume(&text, has_driver).map_err(|reason| config.error("volumes", &reason))?));
+pub fn read(config: &ConfigReader<'_>) -> Result<Vec<(&'static str, MountConfig)>, ConfigError> {
+    let mut mounts = Vec::new();
+    let has_driver = !config.string("volume_driver").is_empty();
+    for text in config.strings("volumes") {
+        mounts.push(("volumes", parse_volume(&text, has_driver).map_err(|reason| config.error("volumes", &reason))?));
     }
-    for text in config.texts("tmpfs") {
-        all.push(("tmpfs", tmpfs(&text).map_err(|reason| config.error("tmpfs", &reason))?));
+    for text in config.strings("tmpfs") {
+        mounts.push(("tmpfs", parse_tmpfs(&text).map_err(|reason| config.error("tmpfs", &reason))?));
     }
     for key in ["mounts", "mount"] {
         for mount in config.blocks(key, &keys::MOUNT)? {
-            all.push((key, block(&mount).map_err(|reason| config.error(key, &reason))?));
+            mounts.push((key, parse_mount_block(&mount).map_err(|reason| config.error(key, &reason))?));
         }
     }
-    Ok(all)
+    Ok(mounts)
 }
 
 impl MountConfig {
     fn new(source: MountSource, container_path: &str) -> Result<Self, String> {
         let nosuid = matches!(source, MountSource::Tmpfs(_));
-        Ok(Self { source, target: target(container_path)?, readonly: false, nosuid, noexec: false })
+        Ok(Self { source, container_path: parse_target(container_path)?, readonly: false, nosuid, noexec: false })
     }
 
     /// Applies an option that every kind of mount takes, and returns whether it is one.
@@ -138,12 +138,12 @@ impl MountConfig {
 }
 
 /// Parses `HOST:CONTAINER[:OPTIONS]`. If the task sets a volume driver, a source without a slash is a volume name.
-fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
+fn parse_volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
     let mut parts = text.split(':');
     let (Some(source), Some(container_path), options) = (parts.next(), parts.next(), parts.next()) else {
         return Err(format!("contains {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
     };
-    let mut path = HostPath { create: true, ..host_path(source)? };
+    let mut path = HostPath { create: true, ..parse_host_path(source)? };
     let mut mount = MountConfig::new(MountSource::Path(path.clone()), container_path)?;
     let mut copy = true;
     for option in options.unwrap_or_default().split(',') {
@@ -153,8 +153,8 @@ fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
             "z" | "Z" | "rprivate" | "rbind" | "cached" | "delegated" | "consistent" => {}
             "nocopy" | "copy" => copy = option == "copy",
             "private" | "bind" => path.recursive = false,
-            "rslave" | "slave" => path.sharing = Sharing::Slave,
-            "rshared" | "shared" => path.sharing = Sharing::Shared,
+            "rslave" | "slave" => path.propagation = BindPropagation::Slave,
+            "rshared" | "shared" => path.propagation = BindPropagation::Shared,
             "U" => {
                 return Err(format!("has the unsupported option \"U\" in {text:?}: use chown in a prestart task"));
             }
@@ -167,14 +167,14 @@ fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
         }
     }
     mount.source = match has_driver && !source.contains('/') {
-        true => MountSource::Volume { name: Some(volume_name(source)?), copy },
+        true => MountSource::Volume { name: Some(parse_volume_name(source)?), copy },
         false => MountSource::Path(path),
     };
     Ok(mount)
 }
 
 /// `CONTAINER[:OPTIONS]`.
-fn tmpfs(text: &str) -> Result<MountConfig, String> {
+fn parse_tmpfs(text: &str) -> Result<MountConfig, String> {
     let (container_path, options) = text.split_once(':').unwrap_or((text, ""));
     let mut tmpfs = Tmpfs::default();
     let mut mount = MountConfig::new(MountSource::Tmpfs(tmpfs), container_path)?;
@@ -204,17 +204,17 @@ fn tmpfs(text: &str) -> Result<MountConfig, String> {
 }
 
 /// A `mount` block.
-fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
-    let source = mount.text("source");
+fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
+    let source = mount.string("source");
     let blocks = |key, keys| mount.blocks(key, keys).map_err(|error| error.to_string());
-    let source = match mount.text("type").as_str() {
+    let source = match mount.string("type").as_str() {
         "bind" => {
-            let mut path = host_path(&source)?;
+            let mut path = parse_host_path(&source)?;
             for options in blocks("bind_options", &keys::BIND)? {
-                path.sharing = match options.text("propagation").as_str() {
-                    "" | "private" | "rprivate" => Sharing::Private,
-                    "slave" | "rslave" => Sharing::Slave,
-                    "shared" | "rshared" => Sharing::Shared,
+                path.propagation = match options.string("propagation").as_str() {
+                    "" | "private" | "rprivate" => BindPropagation::Private,
+                    "slave" | "rslave" => BindPropagation::Slave,
+                    "shared" | "rshared" => BindPropagation::Shared,
                     other => return Err(format!("has the propagation {other:?}; use private, slave or shared")),
                 };
             }
@@ -234,14 +234,14 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
             MountSource::Tmpfs(tmpfs)
         }
         "volume" | "" => {
-            let name = (!source.is_empty()).then(|| volume_name(&source)).transpose()?;
+            let name = (!source.is_empty()).then(|| parse_volume_name(&source)).transpose()?;
             let (mut copy, mut driver_options) = (true, BTreeMap::new());
             for options in blocks("volume_options", &keys::VOLUME)? {
                 copy = !options.is_true("no_copy");
                 for driver in
                     options.blocks("driver_config", &keys::VOLUME_DRIVER).map_err(|error| error.to_string())?
                 {
-                    let name = driver.text("name");
+                    let name = driver.string("name");
                     if !matches!(name.as_str(), "" | "local") {
                         return Err(format!(
                             "requests the volume driver {name:?}, but Docker volume plugins are not available; use \
@@ -259,7 +259,7 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
         }
         other => return Err(format!("has the type {other:?}; use bind, tmpfs or volume")),
     };
-    Ok(MountConfig { readonly: mount.is_true("readonly"), ..MountConfig::new(source, &mount.text("target"))? })
+    Ok(MountConfig { readonly: mount.is_true("readonly"), ..MountConfig::new(source, &mount.string("target"))? })
 }
 
 /// The options of the volume driver `local`.
@@ -276,17 +276,23 @@ fn filesystem(mut driver_options: BTreeMap<String, String>) -> Result<Filesystem
     Ok(Filesystem { kind, device, options })
 }
 
-fn host_path(text: &str) -> Result<HostPath, String> {
+fn parse_host_path(text: &str) -> Result<HostPath, String> {
     match text.is_empty() || text.contains('\0') {
         true => Err(format!("has the invalid source {text:?}")),
-        false => Ok(HostPath { text: text.to_owned(), create: false, recursive: true, sharing: Sharing::Private }),
+        false => Ok(HostPath {
+            path: text.to_owned(),
+            create: false,
+            recursive: true,
+            propagation: BindPropagation::Private,
+        }),
     }
 }
 
 /// Validates a volume name.
-fn volume_name(source: &str) -> Result<String, String> {
-    let letter = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.' | '-');
-    if !(1..=200).contains(&source.len()) || !source.chars().all(letter) || source.starts_with(['.', '-']) {
+fn parse_volume_name(source: &str) -> Result<String, String> {
+    let is_valid_char =
+        |is_valid_char: char| is_valid_char.is_ascii_alphanumeric() || matches!(is_valid_char, '_' | '.' | '-');
+    if !(1..=200).contains(&source.len()) || !source.chars().all(is_valid_char) || source.starts_with(['.', '-']) {
         return Err(format!(
             "has the source {source:?}; a volume's name is up to 200 letters, digits, '_', '.' and '-'"
         ));
@@ -294,7 +300,7 @@ fn volume_name(source: &str) -> Result<String, String> {
     Ok(source.to_owned())
 }
 
-fn target(text: &str) -> Result<PathBuf, String> {
+fn parse_target(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
     match path.is_absolute() && !text.contains('\0') && path.components().count() > 1 {
         true => Ok(path.to_owned()),

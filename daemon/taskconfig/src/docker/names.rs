@@ -2,31 +2,31 @@
 
 use std::net::IpAddr;
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// A task's name resolution settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct NameResolution {
     /// Lines for `/etc/hosts`.
     pub hosts: Vec<(IpAddr, String)>,
     /// Name servers.
     pub servers: Vec<String>,
     /// Search domains.
-    pub searches: Vec<String>,
+    pub search_domains: Vec<String>,
     /// Options of the resolver.
     pub options: Vec<String>,
 }
 
-impl Names {
+impl NameResolution {
     /// Reads `extra_hosts` (`NAME:ADDRESS`) and `dns_*`; `gateway` is what `host-gateway` means.
-    pub fn read(config: &Reader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
-        let mut names = Self {
+    pub fn read(config: &ConfigReader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
+        let mut resolution = Self {
             hosts: Vec::new(),
-            servers: config.texts("dns_servers"),
-            searches: config.texts("dns_search_domains"),
-            options: config.texts("dns_options"),
+            servers: config.strings("dns_servers"),
+            search_domains: config.strings("dns_search_domains"),
+            options: config.strings("dns_options"),
         };
-        for text in config.texts("extra_hosts") {
+        for text in config.strings("extra_hosts") {
             let reject = |reason: &str| Err(config.error("extra_hosts", &format!("contains {text:?}, {reason}")));
             let Some((name, address)) = text.split_once([':', '=']) else { return reject("which is not NAME:ADDRESS") };
             let address = match (address, gateway) {
@@ -39,23 +39,27 @@ impl Names {
                     Err(_) => return reject("whose second part is not an IP address"),
                 },
             };
-            if !is_word(name) {
+            if !is_token(name) {
                 return reject("whose first part is not a hostname");
             }
-            names.hosts.push((address, name.to_owned()));
+            resolution.hosts.push((address, name.to_owned()));
         }
-        for (key, words) in
-            [("dns_servers", &names.servers), ("dns_search_domains", &names.searches), ("dns_options", &names.options)]
-        {
-            if let Some(bad) = words.iter().find(|word| !is_word(word)) {
-                return Err(config
-                    .error(key, &format!("contains {bad:?}, which is empty or has whitespace or control characters")));
+        for (key, values) in [
+            ("dns_servers", &resolution.servers),
+            ("dns_search_domains", &resolution.search_domains),
+            ("dns_options", &resolution.options),
+        ] {
+            if let Some(invalid) = values.iter().find(|value| !is_token(value)) {
+                return Err(config.error(
+                    key,
+                    &format!("contains {invalid:?}, which is empty or has whitespace or control characters"),
+                ));
             }
         }
-        Ok(names)
+        Ok(resolution)
     }
 }
 
-fn is_word(text: &str) -> bool {
-    !text.is_empty() && !text.chars().any(|letter| letter.is_whitespace() || letter.is_control())
+fn is_token(text: &str) -> bool {
+    !text.is_empty() && !text.chars().any(|character| character.is_whitespace() || character.is_control())
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::image::ImageSource;
-use super::names::Names;
+use super::names::NameResolution;
 use super::{keys, mounts, podman};
-use crate::isolation::Mode;
-use crate::schema::{ConfigError, Reader};
+use crate::isolation::IsolationMode;
+use crate::schema::{ConfigError, ConfigReader};
 use crate::{capability, resources};
 
 /// The network that a task requests.
@@ -23,49 +23,49 @@ pub enum NetworkMode {
 }
 
 /// Validates all options that are known before interpolation.
-pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
+pub fn check(config: &ConfigReader<'_>) -> Result<(), ConfigError> {
     keys::reject_unsupported(config)?;
     // A value that needs interpolation reads as empty.
-    if !config.text("image").is_empty() {
+    if !config.string("image").is_empty() {
         ImageSource::read(config)?;
     }
     for key in ["pid_mode", "ipc_mode", "uts_mode", "cgroupns"] {
-        share(config, key)?;
+        namespace_mode(config, key)?;
     }
     check_userns_mode(config)?;
     podman::check(config)?;
     network_mode(config)?;
     hostname(config)?;
     for key in ["cap_add", "cap_drop"] {
-        capability::read(&config.texts(key)).map_err(|reason| config.error(key, &reason))?;
+        capability::parse(&config.strings(key)).map_err(|reason| config.error(key, &reason))?;
     }
     sysctl(config)?;
     devices(config)?;
     mounts::read(config)?;
     // The network is not known yet, so assume one that has a gateway.
-    Names::read(config, Some(Ipv4Addr::LOCALHOST.into()))?;
+    NameResolution::read(config, Some(Ipv4Addr::LOCALHOST.into()))?;
     cpu_period(config)?;
     cores(config)?;
     oom_score_adj(config)?;
     for key in ["shm_size", "memory_reservation", "memory_hard_limit"] {
-        positive(config, key)?;
+        positive_size(config, key)?;
     }
     pids_limit(config)?;
     resources::ulimit(config).map(drop)
 }
 
 /// Reads a namespace mode such as `pid_mode`.
-pub fn share(config: &Reader<'_>, key: &str) -> Result<Mode, ConfigError> {
-    match config.text(key).as_str() {
-        "" | "private" | "shareable" => Ok(Mode::Private),
-        "host" => Ok(Mode::Host),
+pub fn namespace_mode(config: &ConfigReader<'_>, key: &str) -> Result<IsolationMode, ConfigError> {
+    match config.string(key).as_str() {
+        "" | "private" | "shareable" => Ok(IsolationMode::Private),
+        "host" => Ok(IsolationMode::Host),
         other => Err(config.error(key, &format!("is {other:?}; use \"host\" or \"private\""))),
     }
 }
 
 /// Validates `userns_mode`. Containers always use the host's user namespace.
-fn check_userns_mode(config: &Reader<'_>) -> Result<(), ConfigError> {
-    match config.text("userns_mode").as_str() {
+fn check_userns_mode(config: &ConfigReader<'_>) -> Result<(), ConfigError> {
+    match config.string("userns_mode").as_str() {
         "" | "host" => Ok(()),
         other => Err(config.error(
             "userns_mode",
@@ -78,8 +78,8 @@ fn check_userns_mode(config: &Reader<'_>) -> Result<(), ConfigError> {
 }
 
 /// `network_mode`.
-pub fn network_mode(config: &Reader<'_>) -> Result<NetworkMode, ConfigError> {
-    match config.text("network_mode").as_str() {
+pub fn network_mode(config: &ConfigReader<'_>) -> Result<NetworkMode, ConfigError> {
+    match config.string("network_mode").as_str() {
         "" | "bridge" | "default" => Ok(NetworkMode::Default),
         "host" => Ok(NetworkMode::Host),
         "none" => Ok(NetworkMode::None),
@@ -94,18 +94,18 @@ pub fn network_mode(config: &Reader<'_>) -> Result<NetworkMode, ConfigError> {
 }
 
 /// Returns whether a character is valid in a hostname.
-pub fn is_hostname_char(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_')
+pub fn is_hostname_char(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_')
 }
 
 /// Reads `hostname`; empty if the task sets none.
-pub fn hostname(config: &Reader<'_>) -> Result<String, ConfigError> {
-    let wanted = config.text("hostname");
-    if wanted.len() > 64 || !wanted.chars().all(is_hostname_char) {
-        let reason = format!("is {wanted:?}; a hostname has up to 64 letters, digits, '.', '-' and '_'");
+pub fn hostname(config: &ConfigReader<'_>) -> Result<String, ConfigError> {
+    let name = config.string("hostname");
+    if name.len() > 64 || !name.chars().all(is_hostname_char) {
+        let reason = format!("is {name:?}; a hostname has up to 64 letters, digits, '.', '-' and '_'");
         return Err(config.error("hostname", &reason));
     }
-    Ok(wanted)
+    Ok(name)
 }
 
 /// The namespace that a sysctl belongs to.
@@ -118,27 +118,27 @@ pub enum SysctlNamespace {
 }
 
 /// Reads `sysctl`: each parameter's value, and the namespace that must be private to set it.
-pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, SysctlNamespace)>, ConfigError> {
+pub fn sysctl(config: &ConfigReader<'_>) -> Result<BTreeMap<String, (String, SysctlNamespace)>, ConfigError> {
     let namespace_of = |name: &str| {
-        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
+        let is_valid_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
         let ipc = ["kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem"].contains(&name)
             || name.starts_with("kernel.shm")
             || name.starts_with("fs.mqueue.");
-        match name.bytes().all(is_letter) && !name.contains("..") {
+        match name.bytes().all(is_valid_byte) && !name.contains("..") {
             true if name.starts_with("net.") => Some(SysctlNamespace::Network),
             true if ipc => Some(SysctlNamespace::Ipc),
             _ => None,
         }
     };
-    let found = |(name, value): (String, String)| match namespace_of(&name) {
+    let with_namespace = |(name, value): (String, String)| match namespace_of(&name) {
         Some(namespace) => Ok((name, (value, namespace))),
         None => Err(host_sysctl_error(config, &name)),
     };
-    config.map("sysctl").into_iter().map(found).collect()
+    config.map("sysctl").into_iter().map(with_namespace).collect()
 }
 
 /// Returns the error for a sysctl that would affect the host.
-pub fn host_sysctl_error(config: &Reader<'_>, name: &str) -> ConfigError {
+pub fn host_sysctl_error(config: &ConfigReader<'_>, name: &str) -> ConfigError {
     let reason = format!(
         "sets {name:?}, which would affect the whole host: only sysctls of the container's own namespaces are allowed"
     );
@@ -146,13 +146,14 @@ pub fn host_sysctl_error(config: &Reader<'_>, name: &str) -> ConfigError {
 }
 
 /// `devices`, as blocks or as `HOST[:CONTAINER][:PERMISSIONS]`: each with its path on the host and inside.
-pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError> {
+pub fn devices(config: &ConfigReader<'_>) -> Result<Vec<(String, String)>, ConfigError> {
     let blocks = config.blocks("devices", &keys::DEVICES)?.into_iter();
-    let blocks = blocks.map(|device| ["host_path", "container_path", "cgroup_permissions"].map(|key| device.text(key)));
-    let texts = config.texts("devices").into_iter().map(|text| {
+    let blocks =
+        blocks.map(|device| ["host_path", "container_path", "cgroup_permissions"].map(|key| device.string(key)));
+    let texts = config.strings("devices").into_iter().map(|text| {
         let (host, rest) = text.split_once(':').unwrap_or((&text, ""));
         let (container_path, permissions) = match rest.split_once(':') {
-            Some(both) => both,
+            Some(pair) => pair,
             None if rest.contains('/') => (rest, ""),
             None => ("", rest),
         };
@@ -186,7 +187,7 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
 }
 
 /// `cpu_cfs_period`, in microseconds.
-pub fn cpu_period(config: &Reader<'_>) -> Result<Option<u64>, ConfigError> {
+pub fn cpu_period(config: &ConfigReader<'_>) -> Result<Option<u64>, ConfigError> {
     let period = config.number("cpu_cfs_period").unwrap_or(0);
     match u64::try_from(period) {
         Ok(0) => Ok(None),
@@ -196,11 +197,11 @@ pub fn cpu_period(config: &Reader<'_>) -> Result<Option<u64>, ConfigError> {
 }
 
 /// `cpuset_cpus`.
-pub fn cores(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
-    let cores = config.text("cpuset_cpus");
+pub fn cores(config: &ConfigReader<'_>) -> Result<Option<String>, ConfigError> {
+    let cores = config.string("cpuset_cpus");
     let is_range = |part: &str| {
-        let mut ends = part.splitn(2, '-').map(|end| end.parse::<u16>().ok());
-        match (ends.next().flatten(), ends.next()) {
+        let mut bounds = part.splitn(2, '-').map(|end| end.parse::<u16>().ok());
+        match (bounds.next().flatten(), bounds.next()) {
             (Some(first), Some(Some(last))) => first <= last,
             (first, None) => first.is_some(),
             _ => false,
@@ -213,29 +214,29 @@ pub fn cores(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
 }
 
 /// Reads `oom_score_adj`, if it is set.
-pub fn oom_score_adj(config: &Reader<'_>) -> Result<Option<i64>, ConfigError> {
+pub fn oom_score_adj(config: &ConfigReader<'_>) -> Result<Option<i64>, ConfigError> {
     match config.number("oom_score_adj") {
-        Some(wanted) if !(0..=1000).contains(&wanted) => {
-            Err(config.error("oom_score_adj", &format!("must be between 0 and 1000, not {wanted}")))
+        Some(score) if !(0..=1000).contains(&score) => {
+            Err(config.error("oom_score_adj", &format!("must be between 0 and 1000, not {score}")))
         }
-        wanted => Ok(wanted),
+        score => Ok(score),
     }
 }
 
 /// The AppArmor profile that the task names, which may be `unconfined`.
-pub fn apparmor(config: &Reader<'_>) -> Option<String> {
-    let named = |option: &String| Some(option.strip_prefix("apparmor")?.strip_prefix(['=', ':'])?.to_owned());
-    let option = config.texts("security_opt").iter().rev().find_map(named);
-    option.or_else(|| Some(config.text("apparmor_profile")).filter(|name| !name.is_empty()))
+pub fn apparmor(config: &ConfigReader<'_>) -> Option<String> {
+    let profile_name = |option: &String| Some(option.strip_prefix("apparmor")?.strip_prefix(['=', ':'])?.to_owned());
+    let option = config.strings("security_opt").iter().rev().find_map(profile_name);
+    option.or_else(|| Some(config.string("apparmor_profile")).filter(|name| !name.is_empty()))
 }
 
 /// Reads `pids_limit`. As in Docker and Podman, -1 means unlimited.
-pub fn pids_limit(config: &Reader<'_>) -> Result<Option<u64>, ConfigError> {
-    if config.number("pids_limit") == Some(-1) { Ok(None) } else { positive(config, "pids_limit") }
+pub fn pids_limit(config: &ConfigReader<'_>) -> Result<Option<u64>, ConfigError> {
+    if config.number("pids_limit") == Some(-1) { Ok(None) } else { positive_size(config, "pids_limit") }
 }
 
 /// Reads an optional positive number.
-pub fn positive(config: &Reader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
+pub fn positive_size(config: &ConfigReader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
     let Some(number) = config.size(key) else { return Ok(None) };
     match u64::try_from(number) {
         Ok(number) => Ok(Some(number).filter(|number| *number > 0)),
@@ -249,7 +250,7 @@ mod tests {
 
     use crate::docker::check;
 
-    fn registered(mut config: Value) -> Result<(), String> {
+    fn validate(mut config: Value) -> Result<(), String> {
         if config.get("image").is_none() {
             config["image"] = json!("x");
         }
@@ -283,7 +284,7 @@ mod tests {
             (json!({"oom_score_adj": 2000}), "must be between 0 and 1000"),
             (json!({"shm_size": -1}), "must not be negative"),
         ] {
-            let error = registered(config).unwrap_err();
+            let error = validate(config).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }
@@ -298,7 +299,7 @@ mod tests {
             json!({"devices": [{"host_path": "/dev", "container_path": "/dev"}], "privileged": true}),
             json!({"extra_hosts": ["a:host-gateway"], "cpuset_cpus": "0-2,7", "load": "image.tar", "ports": ["http"]}),
         ] {
-            assert_eq!(registered(config.clone()), Ok(()), "{config}");
+            assert_eq!(validate(config.clone()), Ok(()), "{config}");
         }
     }
 }

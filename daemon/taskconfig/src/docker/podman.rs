@@ -1,7 +1,7 @@
 //! The keys that only Nomad's podman driver has. Each works, produces a warning that it has no effect, or is rejected
 //! with an alternative.
 
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// The unsupported keys, each with its harmless values and the reason for rejecting all others.
 const UNSUPPORTED: [(&str, &[&str], &str); 8] = [
@@ -16,9 +16,9 @@ const UNSUPPORTED: [(&str, &[&str], &str); 8] = [
 ];
 
 /// Rejects unsupported settings.
-pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
+pub fn check(config: &ConfigReader<'_>) -> Result<(), ConfigError> {
     for (key, harmless, reason) in UNSUPPORTED {
-        let values = config.texts(key);
+        let values = config.strings(key);
         if let Some(value) = values.iter().find(|value| !value.is_empty() && !harmless.contains(&value.as_str())) {
             return Err(config.error(key, &format!("is {value:?}, which is not supported: {reason}")));
         }
@@ -33,8 +33,8 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
 /// The `UID[:GID]` that `userns = "keep-id:uid=…,gid=…"` runs the container as.
 ///
 /// Containers share the host's user ids, which is what `host` and `keep-id` request. Other modes need a user namespace.
-pub fn keep_id_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
-    let text = config.text("userns");
+pub fn keep_id_user(config: &ConfigReader<'_>) -> Result<Option<String>, ConfigError> {
+    let text = config.string("userns");
     let (mode, options) = text.split_once(':').unwrap_or((&text, ""));
     if !matches!(mode, "" | "host" | "keep-id") {
         let reason = format!(
@@ -61,14 +61,14 @@ pub fn keep_id_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> 
 }
 
 /// Returns warnings about differences from rootless Podman.
-pub fn warnings(config: &Reader<'_>) -> Vec<ConfigError> {
+pub fn warnings(config: &ConfigReader<'_>) -> Vec<ConfigError> {
     let mut warnings = Vec::new();
-    if config.text("userns").starts_with("keep-id") {
+    if config.string("userns").starts_with("keep-id") {
         let reason = "creates no user namespace: containers share the host's user IDs, so files belong to the ID that the \
              task runs as";
         warnings.push(config.error("userns", reason));
     }
-    if !matches!(config.text("socket").as_str(), "" | "default") {
+    if !matches!(config.string("socket").as_str(), "" | "default") {
         let reason =
             "has no effect: the agent runs containers itself, as root; set the task's user to run as another user";
         warnings.push(config.error("socket", reason));
@@ -89,21 +89,22 @@ mod tests {
     }
 
     #[test]
-    fn podmans_forms_are_read() {
+    fn parses_podman_syntax() {
         let config = json!({"image": "x", "shm_size": "64m", "userns": "keep-id:uid=1000,gid=100",
             "devices": ["/dev/fuse", "/dev/net/tun:/dev/tun:rw", "/dev/kvm:rwm", {"host_path": "/dev/dri"}]});
-        let config = Reader::interpolated("podman", &keys::KEYS, &config).unwrap();
-        assert_eq!(options::positive(&config, "shm_size"), Ok(Some(64 << 20)));
+        let config = ConfigReader::interpolated("podman", &keys::KEYS, &config).unwrap();
+        assert_eq!(options::positive_size(&config, "shm_size"), Ok(Some(64 << 20)));
         assert_eq!(keep_id_user(&config), Ok(Some("1000:100".to_owned())));
-        let inside: Vec<_> = options::devices(&config).unwrap().into_iter().map(|(_, inside)| inside).collect();
-        assert_eq!(inside, ["/dev/dri", "/dev/fuse", "/dev/tun", "/dev/kvm"]);
-        let quiet = json!({"socket": "default", "userns": "host", "logging": {"driver": "nomad"}, "pids_limit": -1,
+        let container_paths: Vec<_> =
+            options::devices(&config).unwrap().into_iter().map(|(_, container_paths)| container_paths).collect();
+        assert_eq!(container_paths, ["/dev/dri", "/dev/fuse", "/dev/tun", "/dev/kvm"]);
+        let without_warnings = json!({"socket": "default", "userns": "host", "logging": {"driver": "nomad"}, "pids_limit": -1,
             "auth": {"tls_verify": false}, "selinux_opts": ["disable"], "memory_reservation": "100m", "memory_swap": ""});
-        assert_eq!(check(quiet), Ok(Vec::new()));
+        assert_eq!(check(without_warnings), Ok(Vec::new()));
     }
 
     #[test]
-    fn differences_draw_a_warning_and_unsupported_values_name_an_alternative() {
+    fn differences_produce_a_warning_and_unsupported_values_name_an_alternative() {
         for (config, warning) in [
             (json!({"userns": "keep-id"}), "creates no user namespace"),
             (json!({"socket": "app"}), "set the task's user"),
@@ -111,7 +112,7 @@ mod tests {
             (json!({"logging": {"options": [{"tag": "x"}]}}), "logs block"),
         ] {
             let warnings = check(config).unwrap();
-            assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{warnings:?}");
+            assert!(matches!(&warnings[..], [first] if first.contains(warning)), "{warnings:?}");
         }
         for (config, reason) in [
             (json!({"userns": "auto"}), "use \"host\" or \"keep-id\""),

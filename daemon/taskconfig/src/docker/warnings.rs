@@ -3,24 +3,24 @@
 use std::net::IpAddr;
 
 use super::keys;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::{ConfigError, ConfigReader};
 
 /// Returns the warnings for a configuration that has passed validation.
-pub fn all(config: &Reader<'_>) -> Result<Vec<ConfigError>, ConfigError> {
+pub fn collect(config: &ConfigReader<'_>) -> Result<Vec<ConfigError>, ConfigError> {
     let mut warnings = ignored_keys(config);
-    warnings.extend(values(config));
-    warnings.extend(blocks(config)?);
+    warnings.extend(value_warnings(config));
+    warnings.extend(block_warnings(config)?);
     Ok(warnings)
 }
 
-fn ignored_keys(config: &Reader<'_>) -> Vec<ConfigError> {
-    let is_host = |key| config.text(key) == "host";
+fn ignored_keys(config: &ConfigReader<'_>) -> Vec<ConfigError> {
+    let is_host = |key| config.string(key) == "host";
     let lacks_hard_limit = !config.has("cpu_hard_limit") || config.is_false("cpu_hard_limit");
     let cases = [
         ("container_exists_attempts", true, "has no effect: there is no Docker daemon to retry against"),
         (
             "runtime",
-            matches!(config.text("runtime").as_str(), "crun" | "youki"),
+            matches!(config.string("runtime").as_str(), "crun" | "youki"),
             "has no effect: the agent creates all containers with its built-in runtime",
         ),
         ("cpu_cfs_period", lacks_hard_limit, "has no effect without cpu_hard_limit = true"),
@@ -31,17 +31,17 @@ fn ignored_keys(config: &Reader<'_>) -> Vec<ConfigError> {
         ),
         ("shm_size", is_host("ipc_mode"), "has no effect with ipc_mode = \"host\", which uses the host's /dev/shm"),
         ("hostname", is_host("uts_mode"), "does not change the kernel's hostname with uts_mode = \"host\""),
-        ("working_dir", !config.text("work_dir").is_empty(), "has no effect when work_dir is set"),
+        ("working_dir", !config.string("work_dir").is_empty(), "has no effect when work_dir is set"),
     ];
-    let found = cases.into_iter().filter(|(key, is_ignored, _)| *is_ignored && config.has(key));
-    found.map(|(key, _, reason)| config.error(key, reason)).collect()
+    let ignored = cases.into_iter().filter(|(key, is_ignored, _)| *is_ignored && config.has(key));
+    ignored.map(|(key, _, reason)| config.error(key, reason)).collect()
 }
 
-fn values(config: &Reader<'_>) -> Vec<ConfigError> {
+fn value_warnings(config: &ConfigReader<'_>) -> Vec<ConfigError> {
     let mut warnings = Vec::new();
     let mut warn =
         |key, value: &str, reason| warnings.push(config.error(key, &format!("contains {value:?}, {reason}")));
-    for volume in config.texts("volumes") {
+    for volume in config.strings("volumes") {
         let mut parts = volume.split(':').skip(2);
         if parts.next().is_some_and(|options| options.split(',').any(|option| matches!(option, "z" | "Z"))) {
             warn("volumes", &volume, "whose option z or Z has no effect: containers get no SELinux labels");
@@ -52,13 +52,13 @@ fn values(config: &Reader<'_>) -> Vec<ConfigError> {
     }
     // An IPv6 name server may have a zone, as in fe80::1%eth0.
     let is_address = |server: &str| server.split('%').next().is_some_and(|address| address.parse::<IpAddr>().is_ok());
-    for server in config.texts("dns_servers").iter().filter(|server| !is_address(server)) {
+    for server in config.strings("dns_servers").iter().filter(|server| !is_address(server)) {
         warn("dns_servers", server, "which resolvers ignore: use an IP address without a port");
     }
     warnings
 }
 
-fn blocks(config: &Reader<'_>) -> Result<Vec<ConfigError>, ConfigError> {
+fn block_warnings(config: &ConfigReader<'_>) -> Result<Vec<ConfigError>, ConfigError> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, reason: &str| warnings.push(config.error(key, reason));
     // Admission warns about Docker's name for the same setting, `logging.config`.
@@ -66,16 +66,17 @@ fn blocks(config: &Reader<'_>) -> Result<Vec<ConfigError>, ConfigError> {
         warn("logging.options", "has no effect: the task's logs block sets the rotation");
     }
     for auth in config.blocks("auth", &keys::AUTH)? {
-        if !auth.text("email").is_empty() {
+        if !auth.string("email").is_empty() {
             warn("auth.email", "has no effect: registries do not use it");
         }
-        if auth.text("username").is_empty() && !auth.text("password").is_empty() {
+        if auth.string("username").is_empty() && !auth.string("password").is_empty() {
             warn("auth.password", "has no effect without auth.username");
         }
     }
     for key in ["mount", "mounts"] {
         for mount in config.blocks(key, &keys::MOUNT)? {
-            let kind = Some(mount.text("type")).filter(|kind| !kind.is_empty()).unwrap_or_else(|| "volume".to_owned());
+            let kind =
+                Some(mount.string("type")).filter(|kind| !kind.is_empty()).unwrap_or_else(|| "volume".to_owned());
             for other in ["bind", "tmpfs", "volume"].into_iter().filter(|other| *other != kind) {
                 if mount.has(&format!("{other}_options")) {
                     warn(&format!("{key}.{other}_options"), &format!("has no effect on a mount of type {kind:?}"));
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_without_effect_draws_one_warning_that_names_it() {
+    fn each_ineffective_key_produces_one_warning_that_names_it() {
         for (config, key) in [
             (json!({"container_exists_attempts": 3}), "container_exists_attempts"),
             (json!({"runtime": "crun"}), "runtime"),
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_take_effect_draw_no_warning() {
+    fn effective_keys_produce_no_warning() {
         let config =
             json!({"cpu_cfs_period": 5000, "cpu_hard_limit": "${meta.hard}", "runtime": "runc", "shm_size": 1});
         assert_eq!(warnings(config), Vec::<String>::new());

@@ -17,8 +17,8 @@ const STATES: [&str; 5] = ["passing", "warning", "critical", "maintenance", "any
 /// `service "[tag.]name[?ns=x][@dc][~near][|states]" ["states"]`. There are no round-trip times, so `~near` keeps the order.
 pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (query, inline_states) = cut(call.str(0)?, '|');
-    let listed = inline_states.split(',').chain(call.str_or(1, "")?.split(','));
-    let mut states: BTreeSet<&str> = listed.map(str::trim).filter(|state| !state.is_empty()).collect();
+    let requested_states = inline_states.split(',').chain(call.str_or(1, "")?.split(','));
+    let mut states: BTreeSet<&str> = requested_states.map(str::trim).filter(|state| !state.is_empty()).collect();
     if let Some(unknown) = states.iter().find(|state| !STATES.contains(state)) {
         fail!("invalid filter {unknown:?}: use {}", STATES.join(", "));
     }
@@ -31,7 +31,7 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (tag, name) = tag_and_name(service)?;
 
     let label = format!("health.service({query}|{})", Vec::from_iter(states.iter().copied()).join(","));
-    let key = DataKey::ConsulService { name: in_datacenter(call, &name.to_ascii_lowercase(), datacenter) };
+    let key = DataKey::ConsulService { name: subscription_name(call, &name.to_ascii_lowercase(), datacenter) };
     let Some(value) = call.pass.read(key, &label) else { return Ok(Value::list::<Value>([])) };
     let nodes: HashMap<_, _> = value.nodes.iter().map(|node| (node.id, node)).collect();
     let mut found: Vec<_> = value
@@ -51,15 +51,15 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
 pub(super) fn services(call: &Call<'_>) -> CallResult {
     let (query, datacenter) = cut(call.str_or(0, "")?, '@');
     check_parameters(cut(query, '?').1)?;
-    check_local(call, datacenter)?;
+    check_local_datacenter(call, datacenter)?;
     Ok(service_names(call.pass.read(DataKey::ConsulServices, "catalog.services")))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> CallResult {
     let datacenter = cut(cut(call.str_or(0, "")?, '~').0, '@').1;
-    check_local(call, datacenter)?;
-    let all = call.pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
-    let mut nodes: Vec<_> = all.filter(|node| matches_datacenter(call, datacenter, node)).collect();
+    check_local_datacenter(call, datacenter)?;
+    let all_nodes = call.pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
+    let mut nodes: Vec<_> = all_nodes.filter(|node| matches_datacenter(call, datacenter, node)).collect();
     nodes.sort_by_key(|node| (&node.name, &node.address));
     Ok(Value::list(nodes.into_iter().map(node_record)))
 }
@@ -73,7 +73,7 @@ pub(super) fn node(call: &Call<'_>) -> CallResult {
         fail!("there is no local node outside of a task: give the name of a node");
     }
     let value = call.pass.read(
-        DataKey::Node { name: in_datacenter(call, name, datacenter) },
+        DataKey::Node { name: subscription_name(call, name, datacenter) },
         &format!("catalog.node({requested_name})"),
     );
     let mut instances: Vec<_> = value.iter().flat_map(|value| &value.instances).collect();
@@ -100,7 +100,7 @@ pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
 }
 
 /// The name to subscribe to: `NAME@DC` if the query goes to a real Consul and names a datacenter.
-pub(super) fn in_datacenter(call: &Call<'_>, name: &str, datacenter: &str) -> Text {
+pub(super) fn subscription_name(call: &Call<'_>, name: &str, datacenter: &str) -> Text {
     if call.pass.request.has_consul && !datacenter.is_empty() {
         format!("{name}@{datacenter}").into()
     } else {
@@ -108,7 +108,7 @@ pub(super) fn in_datacenter(call: &Call<'_>, name: &str, datacenter: &str) -> Te
     }
 }
 
-fn check_local(call: &Call<'_>, datacenter: &str) -> CallResult<()> {
+fn check_local_datacenter(call: &Call<'_>, datacenter: &str) -> CallResult<()> {
     if call.pass.request.has_consul && !datacenter.is_empty() {
         fail!("only the datacenter of the node's Consul agent can be listed: remove @{datacenter}");
     }

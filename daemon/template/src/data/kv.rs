@@ -2,7 +2,7 @@
 
 use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, Text};
 
-use super::consul::{check_parameters, in_datacenter};
+use super::consul::{check_parameters, subscription_name};
 use super::{WhenEmpty, cut};
 use crate::error::{CallResult, fail};
 use crate::functions::Call;
@@ -16,7 +16,7 @@ pub(super) enum Depth {
 }
 
 /// Parses `path[?ns=x][@dc]` into the path and the name to subscribe to.
-fn query<'a>(call: &Call<'a>) -> CallResult<(&'a str, Text)> {
+fn parse_query<'a>(call: &Call<'a>) -> CallResult<(&'a str, Text)> {
     let (path, datacenter) = cut(call.str(0)?, '@');
     let (path, parameters) = cut(path, '?');
     check_parameters(parameters)?;
@@ -24,11 +24,11 @@ fn query<'a>(call: &Call<'a>) -> CallResult<(&'a str, Text)> {
     if path.len() > MAX_KV_KEY_BYTES || path.contains(char::is_control) {
         fail!("invalid key: a key has at most {MAX_KV_KEY_BYTES} bytes and no control characters");
     }
-    Ok((path, in_datacenter(call, path, datacenter)))
+    Ok((path, subscription_name(call, path, datacenter)))
 }
 
-fn entry<'a>(call: &Call<'a>, kind: &str) -> CallResult<(Option<&'a KvEntry>, String)> {
-    let (path, key) = query(call)?;
+fn read_entry<'a>(call: &Call<'a>, kind: &str) -> CallResult<(Option<&'a KvEntry>, String)> {
+    let (path, key) = parse_query(call)?;
     if path.is_empty() {
         fail!("the key is empty");
     }
@@ -36,30 +36,30 @@ fn entry<'a>(call: &Call<'a>, kind: &str) -> CallResult<(Option<&'a KvEntry>, St
     Ok((call.pass.read(DataKey::Kv { key }, &label).and_then(|value| value.entries.first()), label))
 }
 
-fn value(entry: &KvEntry) -> Value {
+fn entry_value(entry: &KvEntry) -> Value {
     Value::from_bytes(entry.value.0.0.clone())
 }
 
 pub(super) fn key(call: &Call<'_>) -> CallResult {
-    let (entry, label) = entry(call, "block")?;
+    let (entry, label) = read_entry(call, "block")?;
     if entry.is_none() {
-        call.pass.wait_for(&label);
+        call.pass.mark_missing(&label);
     }
-    Ok(entry.map_or("".into(), value))
+    Ok(entry.map_or("".into(), entry_value))
 }
 
 pub(super) fn exists(call: &Call<'_>) -> CallResult {
-    Ok(entry(call, "get")?.0.is_some().into())
+    Ok(read_entry(call, "get")?.0.is_some().into())
 }
 
 pub(super) fn key_or_default(call: &Call<'_>) -> CallResult {
     let default = call.str(1)?;
-    Ok(entry(call, "get")?.0.filter(|entry| !entry.value.0.0.is_empty()).map_or(default.into(), value))
+    Ok(read_entry(call, "get")?.0.filter(|entry| !entry.value.0.0.is_empty()).map_or(default.into(), entry_value))
 }
 
 /// The prefix is plain text, as in Consul: `a` also matches `ab`.
 pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> CallResult {
-    let (path, prefix) = query(call)?;
+    let (path, prefix) = parse_query(call)?;
     let label = format!("kv.list({prefix})");
     let entries = call.pass.read(DataKey::KvTree { prefix }, &label).into_iter().flat_map(|value| &value.entries);
     let pair = |entry: &KvEntry| {
@@ -68,7 +68,7 @@ pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> Call
         let fields = vec![
             ("Path", entry.key.as_str().into()),
             ("Key", key.into()),
-            ("Value", value(entry)),
+            ("Value", entry_value(entry)),
             ("CreateIndex", entry.create_index.into()),
             ("ModifyIndex", entry.modify_index.into()),
             ("LockIndex", entry.lock_index.into()),
@@ -79,7 +79,7 @@ pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> Call
     };
     let pairs: Vec<Value> = entries.filter_map(pair).collect();
     if pairs.is_empty() && when_empty == WhenEmpty::Wait {
-        call.pass.wait_for(&label);
+        call.pass.mark_missing(&label);
     }
     Ok(Value::list(pairs))
 }

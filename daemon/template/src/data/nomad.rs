@@ -10,7 +10,7 @@ use crate::value::Value;
 
 /// `nomadService [count "key"] "[tag.]name[@region]"`.
 pub(super) fn service(call: &Call<'_>) -> CallResult {
-    let (choice, query) = match call.arguments.len() {
+    let (selection, query) = match call.arguments.len() {
         1 => (None, call.str(0)?),
         3 => (Some((call.count(0)?, call.str(1)?)), call.str(2)?),
         _ => fail!("want a service, or a count, a key and a service"),
@@ -22,12 +22,12 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
     let value = call.pass.read(key, &format!("nomad.service({query})"));
     let mut instances: Vec<&ServiceInstance> = value.iter().flat_map(|value| &value.instances).map(|i| &**i).collect();
     instances.sort_by_key(|instance| &instance.id);
-    if let Some((count, key)) = choice {
-        instances.sort_by_cached_key(|instance| Sha256::digest(instance.choose_input(key)));
+    if let Some((count, key)) = selection {
+        instances.sort_by_cached_key(|instance| Sha256::digest(instance.choose_hash_input(key)));
         instances.truncate(count);
     }
     instances.retain(|instance| tag.is_none_or(|tag| instance.tags.iter().any(|candidate| candidate.as_str() == tag)));
-    Ok(Value::list(instances.into_iter().map(record)))
+    Ok(Value::list(instances.into_iter().map(service_record)))
 }
 
 pub(super) fn services(call: &Call<'_>) -> CallResult {
@@ -36,7 +36,7 @@ pub(super) fn services(call: &Call<'_>) -> CallResult {
     Ok(service_names(call.pass.read(key, "nomad.services")))
 }
 
-fn record(instance: &ServiceInstance) -> Value {
+fn service_record(instance: &ServiceInstance) -> Value {
     let fields = vec![
         ("ID", instance.id.as_str().into()),
         ("Name", instance.name.as_str().into()),

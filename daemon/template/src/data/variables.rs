@@ -12,10 +12,10 @@ struct Query {
     path: Text,
     namespace: Text,
     /// The query with its defaults, as Nomad shows it.
-    full: String,
+    canonical: String,
 }
 
-fn query(call: &Call<'_>) -> CallResult<Query> {
+fn parse_query(call: &Call<'_>) -> CallResult<Query> {
     let (path, scope) = cut(call.str_or(0, "")?.trim(), '@');
     let (namespace, region) = cut(scope, '.');
     check_region(call, region)?;
@@ -24,45 +24,45 @@ fn query(call: &Call<'_>) -> CallResult<Query> {
         fail!("invalid path {path:?}: a path has at most 128 letters, digits and characters of -_~/");
     }
     let namespace = if namespace.is_empty() { &call.pass.request.namespace } else { namespace };
-    let full = format!("{path}@{namespace}.{}", call.pass.request.region);
-    Ok(Query { path: path.into(), namespace: namespace.into(), full })
+    let canonical = format!("{path}@{namespace}.{}", call.pass.request.region);
+    Ok(Query { path: path.into(), namespace: namespace.into(), canonical })
 }
 
 fn variable_key(call: &Call<'_>) -> CallResult<(DataKey, String)> {
-    let Query { path, namespace, full } = query(call)?;
+    let Query { path, namespace, canonical } = parse_query(call)?;
     if path.is_empty() {
         fail!("the path of the variable is empty");
     }
-    Ok((DataKey::Variable { namespace, path }, full))
+    Ok((DataKey::Variable { namespace, path }, canonical))
 }
 
 pub(super) fn items(call: &Call<'_>) -> CallResult {
-    let (key, full) = variable_key(call)?;
-    let label = format!("nomad.var.block({full})");
+    let (key, canonical) = variable_key(call)?;
+    let label = format!("nomad.var.block({canonical})");
     let Some(variable) = call.pass.read(key, &label).and_then(|value| value.variable.as_ref()) else {
-        call.pass.wait_for(&label);
+        call.pass.mark_missing(&label);
         return Ok(Value::empty_map(MapKind::Items(Value::Nil)));
     };
     let mut fields = metadata_fields(&variable.metadata());
     fields.push(("Metadata", metadata(&variable.metadata())));
     fields.push(("Items", Value::map(MapKind::Strings, variable.items.iter())));
     let parent = Value::record("NomadVariable", fields);
-    let items = variable.items.iter().map(|(key, value)| (key, Value::item(key, value, &parent)));
+    let items = variable.items.iter().map(|(key, value)| (key, Value::variable_item(key, value, &parent)));
     Ok(Value::map(MapKind::Items(parent.clone()), items))
 }
 
 pub(super) fn exists(call: &Call<'_>) -> CallResult {
-    let (key, full) = variable_key(call)?;
-    Ok(call.pass.read(key, &format!("nomad.var.get({full})")).is_some_and(|value| value.variable.is_some()).into())
+    let (key, canonical) = variable_key(call)?;
+    Ok(call.pass.read(key, &format!("nomad.var.get({canonical})")).is_some_and(|value| value.variable.is_some()).into())
 }
 
 pub(super) fn list(call: &Call<'_>, when_empty: WhenEmpty) -> CallResult {
-    let Query { path, namespace, full } = query(call)?;
-    let label = format!("nomad.var.list({full})");
+    let Query { path, namespace, canonical } = parse_query(call)?;
+    let label = format!("nomad.var.list({canonical})");
     let value = call.pass.read(DataKey::Variables { namespace, prefix: path }, &label);
     let mut variables: Vec<_> = value.iter().flat_map(|value| &value.variables).collect();
     if variables.is_empty() && when_empty == WhenEmpty::Wait {
-        call.pass.wait_for(&label);
+        call.pass.mark_missing(&label);
     }
     variables.sort_by_key(|variable| (&variable.namespace, &variable.path));
     Ok(Value::list(variables.into_iter().map(metadata)))

@@ -26,16 +26,17 @@ pub(super) fn secret(call: &Call<'_>) -> CallResult {
             ("LeaseDuration", "lease_duration"),
             ("Renewable", "renewable"),
         ];
-        Value::record("SecretAuth", names.map(|(field, key)| (field, convert(&auth[key]))).into())
+        Value::record("SecretAuth", names.map(|(field, key)| (field, json_to_value(&auth[key]))).into())
     });
-    let data = if response["data"].is_object() { convert(&response["data"]) } else { Value::empty_map(MapKind::Any) };
+    let data =
+        if response["data"].is_object() { json_to_value(&response["data"]) } else { Value::empty_map(MapKind::Any) };
     let fields = vec![
-        ("RequestID", text(&response["request_id"])),
-        ("LeaseID", text(&response["lease_id"])),
+        ("RequestID", string_value(&response["request_id"])),
+        ("LeaseID", string_value(&response["lease_id"])),
         ("LeaseDuration", response["lease_duration"].as_i64().unwrap_or(0).into()),
         ("Renewable", (response["renewable"] == true).into()),
         ("Data", data),
-        ("Warnings", texts(&response["warnings"])),
+        ("Warnings", string_list(&response["warnings"])),
         ("Auth", auth.unwrap_or(Value::Nil)),
         ("WrapInfo", Value::Nil),
     ];
@@ -101,23 +102,23 @@ fn parameters(call: &Call<'_>) -> CallResult<BTreeMap<String, String>> {
     Ok(data)
 }
 
-fn text(json: &Json) -> Value {
+fn string_value(json: &Json) -> Value {
     json.as_str().unwrap_or_default().into()
 }
 
-fn texts(json: &Json) -> Value {
-    Value::list(json.as_array().into_iter().flatten().map(text))
+fn string_list(json: &Json) -> Value {
+    Value::list(json.as_array().into_iter().flatten().map(string_value))
 }
 
 /// Unlike `parseJSON`, this keeps integers, which Vault's client prints with all their digits.
-fn convert(json: &Json) -> Value {
+fn json_to_value(json: &Json) -> Value {
     match json {
         Json::Null => Value::Nil,
         Json::Bool(value) => (*value).into(),
         Json::Number(number) => number.as_i64().map_or_else(|| number.as_f64().unwrap_or(0.0).into(), Value::Int),
         Json::String(text) => text.into(),
-        Json::Array(items) => Value::list(items.iter().map(convert)),
-        Json::Object(map) => Value::map(MapKind::Any, map.iter().map(|(key, value)| (key, convert(value)))),
+        Json::Array(items) => Value::list(items.iter().map(json_to_value)),
+        Json::Object(map) => Value::map(MapKind::Any, map.iter().map(|(key, value)| (key, json_to_value(value)))),
     }
 }
 

@@ -7,7 +7,7 @@ use crate::error::{CallError, CallResult, fail};
 use crate::value::Value;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("not", 1, |c| Ok((!c.value(0).is_true()).into())),
+    exact("not", 1, |c| Ok((!c.value(0).is_truthy()).into())),
     exact("len", 1, |c| Ok(length(c.value(0))?.into())),
     variadic("index", 1, |c| c.rest(1).iter().try_fold(c.value(0).clone(), |value, key| index(&value, key))),
     between("slice", 1, 3, slice),
@@ -56,7 +56,7 @@ fn length(value: &Value) -> CallResult<usize> {
     }
 }
 
-fn position(key: &Value, end: usize) -> CallResult<usize> {
+fn checked_index(key: &Value, end: usize) -> CallResult<usize> {
     match key {
         Value::Int(index) => usize::try_from(*index)
             .ok()
@@ -68,16 +68,16 @@ fn position(key: &Value, end: usize) -> CallResult<usize> {
 
 fn index(value: &Value, key: &Value) -> CallResult {
     match (value, value.as_bytes()) {
-        (Value::Map(map), _) => Ok(map.get(&key.to_string()).unwrap_or_else(|| map.zero())),
-        (Value::List(items), _) => Ok(items[position(key, items.len())?].clone()),
-        (_, Some(bytes)) => Ok(Value::Int(bytes[position(key, bytes.len())?].into())),
+        (Value::Map(map), _) => Ok(map.get(&key.to_string()).unwrap_or_else(|| map.zero_value())),
+        (Value::List(items), _) => Ok(items[checked_index(key, items.len())?].clone()),
+        (_, Some(bytes)) => Ok(Value::Int(bytes[checked_index(key, bytes.len())?].into())),
         (other, None) => fail!("can't index item of type {}", other.type_name()),
     }
 }
 
 pub(super) fn slice(call: &Call<'_>) -> CallResult {
     let length = length(call.value(0))?;
-    let bound = |index, default| call.arguments.get(index).map_or(Ok(default), |key| position(key, length + 1));
+    let bound = |index, default| call.arguments.get(index).map_or(Ok(default), |key| checked_index(key, length + 1));
     let (start, end) = (bound(1, 0)?, bound(2, length)?);
     if start > end {
         fail!("invalid slice index: {start} > {end}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::{Call, Function, exact, store};
+use super::{Call, Function, exact, insert_checked};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::{Map, MapKind, Value};
 
@@ -15,13 +15,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("containsAny", 2, |c| Ok((count_contained(c)? > 0).into())),
     exact("containsNone", 2, |c| Ok((count_contained(c)? == 0).into())),
     exact("byTag", 1, |c| {
-        group(c.list(0)?, MapKind::Lists, |service| match field(service, "Tags")? {
+        group_by(c.list(0)?, MapKind::Lists, |service| match field(service, "Tags")? {
             Value::List(tags) => Ok(tags.iter().map(Value::to_string).collect()),
             _ => Ok(Vec::new()),
         })
     }),
-    exact("byPort", 1, |c| group(c.list(0)?, MapKind::ListsByNumber, |s| Ok(vec![field(s, "Port")?.to_string()]))),
-    exact("byMeta", 2, |c| group(c.list(1)?, MapKind::Lists, |service| Ok(vec![meta_key(c.str(0)?, service)?]))),
+    exact("byPort", 1, |c| group_by(c.list(0)?, MapKind::ListsByNumber, |s| Ok(vec![field(s, "Port")?.to_string()]))),
+    exact("byMeta", 2, |c| group_by(c.list(1)?, MapKind::Lists, |service| Ok(vec![meta_key(c.str(0)?, service)?]))),
     exact("byKey", 1, by_key),
     exact("explode", 1, |c| {
         let pairs = c.list(0)?.iter().map(|pair| Ok((field(pair, "Key")?, field(pair, "Value")?)));
@@ -52,8 +52,8 @@ fn merge(target: &Rc<Map>, source: &Map, conflict: Conflict) -> CallResult<()> {
     let entries = source.entries().clone();
     entries.into_iter().try_for_each(|(key, value)| match (target.get(&key), &value) {
         (Some(Value::Map(inner)), Value::Map(source)) => merge(&inner, source, conflict),
-        (Some(known), _) if known.is_true() && conflict == Conflict::Keep => Ok(()),
-        _ => store(target, &key, &value),
+        (Some(existing), _) if existing.is_truthy() && conflict == Conflict::Keep => Ok(()),
+        _ => insert_checked(target, &key, &value),
     })
 }
 
@@ -75,7 +75,7 @@ fn field(value: &Value, name: &str) -> CallResult {
     found.ok_or_else(|| CallError(format!("an item of type {} has no {name}", value.type_name())))
 }
 
-fn group(items: &[Value], kind: MapKind, keys: impl Fn(&Value) -> CallResult<Vec<String>>) -> CallResult {
+fn group_by(items: &[Value], kind: MapKind, keys: impl Fn(&Value) -> CallResult<Vec<String>>) -> CallResult {
     let mut groups: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for item in items {
         for key in keys(item)? {
@@ -89,7 +89,7 @@ fn meta_key(names: &str, service: &Value) -> CallResult<String> {
     let meta = field(service, "ServiceMeta")?;
     let parts = names.split(',').map(|name| {
         let (key, is_number) = name.strip_suffix("|int").map_or((name, false), |key| (key, true));
-        match field(&meta, key).ok().filter(Value::is_true).map(|value| value.to_string()) {
+        match field(&meta, key).ok().filter(Value::is_truthy).map(|value| value.to_string()) {
             None if is_number => Ok("00000".to_owned()),
             None => Ok(format!("_no_{key}_")),
             Some(text) if is_number => match text.parse::<i64>() {

@@ -15,7 +15,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("toUnescapedJSON", 1, |c| Ok(json(c)?.into())),
     exact("toUnescapedJSONPretty", 1, |c| Ok(pretty_json(c)?.into())),
     exact("toYAML", 1, |c| Ok(serde_norway::to_string(c.value(0)).map_err(CallError::new)?.trim().into())),
-    exact("toTOML", 1, |c| Ok(toml::document(c.map(0)?)?.trim().into())),
+    exact("toTOML", 1, |c| Ok(toml::encode_document(c.map(0)?)?.trim().into())),
     exact("parseJSON", 1, |c| if c.str(0)?.is_empty() { Ok(Value::empty_map(MapKind::Any)) } else { parse_json(c) }),
     exact("parseYAML", 1, |c| if c.str(0)?.is_empty() { Ok(Value::empty_map(MapKind::Any)) } else { parse_yaml(c) }),
     exact("base64Encode", 1, |c| Ok(STANDARD.encode(c.bytes(0)?).into())),

@@ -10,7 +10,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("subtract", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_sub(b)), |a, b| a - b)),
     exact("multiply", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_mul(b)), |a, b| a * b)),
     exact("divide", 2, |c| arithmetic(c, i64::checked_div, |a, b| a / b)),
-    exact("modulo", 2, |c| nonzero_divisor(c.int(1)?.checked_rem(c.int(0)?))),
+    exact("modulo", 2, |c| division_result(c.int(1)?.checked_rem(c.int(0)?))),
     exact("minimum", 2, |c| arithmetic(c, |a, b| Some(a.min(b)), f64::min)),
     exact("maximum", 2, |c| arithmetic(c, |a, b| Some(a.max(b)), f64::max)),
     exact("parseBool", 1, |c| match c.str(0)? {
@@ -31,15 +31,15 @@ pub(super) static FUNCTIONS: &[Function] = &[
 /// The integers from `start` up or down to `end`, exclusive.
 pub(super) fn sequence(start: i64, end: i64, step: i64) -> CallResult<Vec<i64>> {
     let numbers = std::iter::successors(Some(start), |number| number.checked_add(step));
-    let wanted = numbers.take_while(|number| (step > 0 && *number < end) || (step < 0 && *number > end));
-    let numbers: Vec<i64> = wanted.take(MAX_GENERATED_ITEMS + 1).collect();
+    let in_range = numbers.take_while(|number| (step > 0 && *number < end) || (step < 0 && *number > end));
+    let numbers: Vec<i64> = in_range.take(MAX_GENERATED_ITEMS + 1).collect();
     if numbers.len() > MAX_GENERATED_ITEMS {
         fail!("the list would have more than {MAX_GENERATED_ITEMS} items");
     }
     Ok(numbers)
 }
 
-pub(super) fn nonzero_divisor(quotient: Option<i64>) -> CallResult {
+pub(super) fn division_result(quotient: Option<i64>) -> CallResult {
     quotient.map(Value::Int).ok_or_else(|| CallError::new("integer divide by zero"))
 }
 
@@ -58,7 +58,7 @@ fn arithmetic(call: &Call<'_>, integers: fn(i64, i64) -> Option<i64>, floats: fn
         other => fail!("expected a number, got {}; convert a string with parseInt", other.type_name()),
     };
     match (call.value(1), call.value(0)) {
-        (Value::Int(left), Value::Int(right)) => nonzero_divisor(integers(*left, *right)),
+        (Value::Int(left), Value::Int(right)) => division_result(integers(*left, *right)),
         (left, right) => Ok(floats(float(left)?, float(right)?).into()),
     }
 }

@@ -9,29 +9,29 @@ use crate::value::Value;
 
 pub(super) fn format(layout: &str, arguments: &[Value]) -> CallResult {
     let mut text = String::new();
-    let mut unused = arguments.iter();
+    let mut remaining = arguments.iter();
     let mut rest = layout;
     while let Some(start) = rest.find('%') {
         let flags = rest[start + 1..].find(|c: char| !"+-# .".contains(c) && !c.is_ascii_digit());
         let verb_at = flags.map(|length| start + 1 + length).filter(|at| rest.as_bytes()[*at].is_ascii());
         // Argument indexes, widths from arguments and malformed layouts need the whole layout.
         let Some(verb_at) = verb_at.filter(|at| !matches!(rest.as_bytes()[*at], b'[' | b'*')) else {
-            return Ok(delegate(layout, arguments)?.into());
+            return Ok(gotmpl_printf(layout, arguments)?.into());
         };
         let directive = &rest[start..=verb_at];
         text += &rest[..start];
         if directive.ends_with('%') {
             text.push('%');
-        } else if let Some(argument) = unused.next() {
+        } else if let Some(argument) = remaining.next() {
             text += &format_one(directive, argument)?;
         } else {
-            text += &delegate(directive, &[])?;
+            text += &gotmpl_printf(directive, &[])?;
         }
         rest = &rest[verb_at + 1..];
     }
     text += rest;
-    if unused.len() > 0 {
-        let extra: Vec<String> = unused.map(|value| format!("{}={value}", value.type_name())).collect();
+    if remaining.len() > 0 {
+        let extra: Vec<String> = remaining.map(|value| format!("{}={value}", value.type_name())).collect();
         write!(text, "%!(EXTRA {})", extra.join(", ")).map_err(CallError::new)?;
     }
     Ok(text.into())
@@ -45,12 +45,12 @@ fn format_one(directive: &str, value: &Value) -> CallResult<String> {
             let items: CallResult<Vec<String>> = items.iter().map(|item| format_one(directive, item)).collect();
             Ok(format!("[{}]", items?.join(" ")))
         }
-        _ => delegate(directive, std::slice::from_ref(value)),
+        _ => gotmpl_printf(directive, std::slice::from_ref(value)),
     }
 }
 
 /// gotmpl exposes its formatter only as a template function.
-fn delegate(layout: &str, arguments: &[Value]) -> CallResult<String> {
+fn gotmpl_printf(layout: &str, arguments: &[Value]) -> CallResult<String> {
     let mut data = BTreeMap::from([(Arc::from("layout"), gotmpl::Value::String(layout.into()))]);
     let mut action = "{{printf .layout".to_owned();
     for (index, argument) in arguments.iter().enumerate() {

@@ -10,7 +10,7 @@ mod text;
 mod versions;
 
 use ring::rand::{SystemRandom, generate};
-pub(super) use versions::method;
+pub(super) use versions::call_method;
 
 use super::Function;
 use crate::error::{CallError, CallResult};

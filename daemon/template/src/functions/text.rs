@@ -28,7 +28,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Ok(lines.flat_map(|line| [if line == "\n" { "" } else { &padding }, line]).collect::<String>().into())
     }),
     exact("replaceAll", 3, replace),
-    exact("regexReplaceAll", 3, |c| Ok((*regex(c.str(0)?)?.replace_all(c.str(2)?, c.str(1)?)).into())),
+    exact("regexReplaceAll", 3, |c| Ok((*compile_regex(c.str(0)?)?.replace_all(c.str(2)?, c.str(1)?)).into())),
     exact("regexMatch", 2, regex_match),
     variadic("spew_sdump", 0, |c| {
         Ok(c.arguments.iter().map(|v| format!("({}) {v}\n", v.type_name())).collect::<String>().into())
@@ -75,18 +75,18 @@ pub(super) fn map_first(word: &str, convert: fn(&str) -> String) -> String {
 }
 
 pub(super) fn regex_match(call: &Call<'_>) -> CallResult {
-    Ok(regex(call.str(0)?)?.is_match(call.str(1)?).into())
+    Ok(compile_regex(call.str(0)?)?.is_match(call.str(1)?).into())
 }
 
 /// Compiles a pattern. The most recent ones are cached, because templates match inside loops.
-pub(super) fn regex(pattern: &str) -> CallResult<Regex> {
+pub(super) fn compile_regex(pattern: &str) -> CallResult<Regex> {
     thread_local!(static RECENT: RefCell<Vec<Regex>> = const { RefCell::new(Vec::new()) });
     RECENT.with_borrow_mut(|recent| {
-        if let Some(known) = recent.iter().find(|known| known.as_str() == pattern) {
-            return Ok(known.clone());
+        if let Some(cached) = recent.iter().find(|cached| cached.as_str() == pattern) {
+            return Ok(cached.clone());
         }
-        let built = RegexBuilder::new(pattern).octal(true).build();
-        let regex = built.map_err(|error| {
+        let compiled = RegexBuilder::new(pattern).octal(true).build();
+        let regex = compiled.map_err(|error| {
             let reason = error.to_string();
             CallError(format!("invalid regular expression {pattern:?}: {}", reason.lines().last().unwrap_or_default()))
         })?;

@@ -8,11 +8,11 @@ use super::{Call, Function, between, exact};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::Value;
 
-const TIME: &str = "time.Time";
+const TIME_TYPE: &str = "time.Time";
 const RFC3339: &str = "2006-01-02T15:04:05Z07:00";
 
 /// The elements of Go's reference time, longest first where one starts with another, and their `strftime` directives.
-const ELEMENTS: &[(&str, &str)] = &[
+const LAYOUT_ELEMENTS: &[(&str, &str)] = &[
     ("January", "%B"),
     ("Jan", "%b"),
     ("Monday", "%A"),
@@ -60,25 +60,25 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Ok(time_record(parse(c.str(0)?, c.str(1)?).unwrap_or_else(|_| zero())))
     }),
     exact("sprig_mustToDate", 2, |c| Ok(time_record(parse(c.str(0)?, c.str(1)?)?))),
-    exact("sprig_unixEpoch", 1, |c| Ok(time(c.value(0))?.as_second().to_string().into())),
-    exact("sprig_mustDateModify", 2, modify),
-    exact("sprig_must_date_modify", 2, modify),
-    exact("sprig_ago", 1, |c| Ok(seconds_text(Timestamp::now().as_second() - time(c.value(0))?.as_second()))),
-    exact("sprig_duration", 1, |c| Ok(seconds_text(c.value(0).to_string().parse().unwrap_or(0)))),
+    exact("sprig_unixEpoch", 1, |c| Ok(to_timestamp(c.value(0))?.as_second().to_string().into())),
+    exact("sprig_mustDateModify", 2, date_modify),
+    exact("sprig_must_date_modify", 2, date_modify),
+    exact("sprig_ago", 1, |c| Ok(format_seconds(Timestamp::now().as_second() - to_timestamp(c.value(0))?.as_second()))),
+    exact("sprig_duration", 1, |c| Ok(format_seconds(c.value(0).to_string().parse().unwrap_or(0)))),
     exact("sprig_durationRound", 1, round_duration),
 ];
 
 pub(crate) fn time_record(time: Timestamp) -> Value {
     let text = time.strftime("%Y-%m-%d %H:%M:%S%.f +0000 UTC").to_string();
     Value::stringer(
-        TIME,
+        TIME_TYPE,
         &text,
         vec![("Unix", time.as_second().into()), ("Nanosecond", i64::from(time.subsec_nanosecond()).into())],
     )
 }
 
-pub(super) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
-    let time = time(receiver).ok().filter(|_| receiver.type_name() == TIME)?;
+pub(super) fn call_method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
+    let time = to_timestamp(receiver).ok().filter(|_| receiver.type_name() == TIME_TYPE)?;
     let date = time.to_zoned_datetime(TimeZone::UTC);
     Some(Ok(match name {
         "Time" | "UTC" => receiver.clone(),
@@ -96,7 +96,7 @@ pub(super) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<Ca
 }
 
 /// Converts a time record or a Unix timestamp in seconds.
-fn time(value: &Value) -> CallResult<Timestamp> {
+fn to_timestamp(value: &Value) -> CallResult<Timestamp> {
     let (seconds, nanos) = match (value, value.field("Unix"), value.field("Nanosecond")) {
         (Value::Int(seconds), ..) => (*seconds, 0),
         (_, Some(Value::Int(seconds)), Some(Value::Int(nanos))) => (seconds, nanos as i32),
@@ -105,11 +105,12 @@ fn time(value: &Value) -> CallResult<Timestamp> {
     Timestamp::new(seconds, nanos).map_err(CallError::new)
 }
 
-fn directives(mut layout: &str) -> String {
+fn layout_to_strftime(mut layout: &str) -> String {
     let mut result = String::new();
     while let Some(first) = layout.chars().next() {
         let literal = &layout[..first.len_utf8()];
-        let found = ELEMENTS.iter().find(|(element, _)| layout.starts_with(element) && !layout.starts_with("_2006"));
+        let found =
+            LAYOUT_ELEMENTS.iter().find(|(element, _)| layout.starts_with(element) && !layout.starts_with("_2006"));
         let (element, directive) = found.copied().unwrap_or((literal, literal));
         result += directive;
         layout = &layout[element.len()..];
@@ -118,28 +119,28 @@ fn directives(mut layout: &str) -> String {
 }
 
 fn format(time: Timestamp, layout: &str) -> CallResult<String> {
-    strtime::format(directives(layout), &time.to_zoned_datetime(TimeZone::UTC)).map_err(CallError::new)
+    strtime::format(layout_to_strftime(layout), &time.to_zoned_datetime(TimeZone::UTC)).map_err(CallError::new)
 }
 
 fn parse(layout: &str, text: &str) -> CallResult<Timestamp> {
     let with_offset = layout.replace("Z07", "-07");
     let parsed = [layout, &with_offset].into_iter().find_map(|layout| {
-        let parsed = strtime::parse(directives(layout).replace("%Z", "UTC"), text).ok()?;
+        let parsed = strtime::parse(layout_to_strftime(layout).replace("%Z", "UTC"), text).ok()?;
         parsed.offset().unwrap_or(Offset::UTC).to_timestamp(parsed.to_datetime().ok()?).ok()
     });
     parsed.ok_or_else(|| CallError(format!("cannot parse {text:?} as {layout:?}")))
 }
 
-fn duration(text: &str) -> CallResult<SignedDuration> {
+fn parse_duration(text: &str) -> CallResult<SignedDuration> {
     text.parse().map_err(|_| CallError(format!("invalid duration {text:?}")))
 }
 
-fn modify(call: &Call<'_>) -> CallResult {
-    Ok(time_record(time(call.value(1))?.checked_add(duration(call.str(0)?)?).map_err(CallError::new)?))
+fn date_modify(call: &Call<'_>) -> CallResult {
+    Ok(time_record(to_timestamp(call.value(1))?.checked_add(parse_duration(call.str(0)?)?).map_err(CallError::new)?))
 }
 
 /// Formats a number of seconds as Go prints a duration.
-fn seconds_text(seconds: i64) -> Value {
+fn format_seconds(seconds: i64) -> Value {
     let (sign, total) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
     match (total / 3600, total / 60 % 60, total % 60) {
         (0, 0, seconds) => format!("{sign}{seconds}s").into(),
@@ -151,9 +152,9 @@ fn seconds_text(seconds: i64) -> Value {
 fn round_duration(call: &Call<'_>) -> CallResult {
     const DAY: u64 = 86_400;
     let seconds = match call.value(0) {
-        Value::Str(text) => duration(text).map_or(0, |duration| duration.as_secs()),
+        Value::Str(text) => parse_duration(text).map_or(0, |duration| duration.as_secs()),
         Value::Int(nanos) => nanos / 1_000_000_000,
-        other => Timestamp::now().as_second() - time(other)?.as_second(),
+        other => Timestamp::now().as_second() - to_timestamp(other)?.as_second(),
     };
     let units = [(365 * DAY, "y"), (30 * DAY, "mo"), (DAY, "d"), (3600, "h"), (60, "m"), (1, "s")];
     let seconds = seconds.unsigned_abs();

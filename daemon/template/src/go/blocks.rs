@@ -18,7 +18,7 @@ struct OpenBlock<'a> {
 }
 
 pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
-    let error = |offset, message: String| Err(TemplateError::at(ErrorKind::Syntax, text, offset, message));
+    let error = |offset, message: String| Err(TemplateError::at_offset(ErrorKind::Syntax, text, offset, message));
     let mut open: Vec<OpenBlock<'_>> = Vec::new();
     let mut branches = 0;
     let mut next = 0;
@@ -34,7 +34,7 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
         action_bytes += length;
         if action_bytes > MAX_ACTION_BYTES {
             let message = format!("the actions of the template have more than {} KiB", MAX_ACTION_BYTES >> 10);
-            return Err(TemplateError::at(ErrorKind::Limit, text, offset, message));
+            return Err(TemplateError::at_offset(ErrorKind::Limit, text, offset, message));
         }
         let keyword = first_word(action);
         match keyword {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use gotmpl::parse::{BranchNode, Expr, ListNode, Node, Number, PipeNode, Pos, SmolStr};
 
-use super::{Parsed, fields};
+use super::{ParsedTemplate, fields};
 use crate::error::{CallError, ErrorKind, TemplateError};
 use crate::functions;
 use crate::limits::{MAX_CALL_DEPTH, MAX_OUTPUT_BYTES, MAX_STEPS, output_too_large};
@@ -14,9 +14,9 @@ use crate::value::Value;
 /// Functions that need the evaluator: the first two do not evaluate all of their arguments.
 pub(super) const SPECIAL_FORMS: [&str; 3] = ["and", "or", "executeTemplate"];
 
-type Evaluated<T = Value> = Result<T, TemplateError>;
+type EvalResult<T = Value> = Result<T, TemplateError>;
 
-pub(crate) fn render(parsed: &Parsed<'_>, pass: &Pass) -> Evaluated<Vec<u8>> {
+pub(crate) fn render(parsed: &ParsedTemplate<'_>, pass: &Pass) -> EvalResult<Vec<u8>> {
     let mut evaluator = Evaluator {
         parsed,
         pass,
@@ -26,7 +26,7 @@ pub(crate) fn render(parsed: &Parsed<'_>, pass: &Pass) -> Evaluated<Vec<u8>> {
         steps: 0,
         depth: 0,
     };
-    evaluator.template(&parsed.root, Value::Nil)?;
+    evaluator.eval_template(&parsed.root, Value::Nil)?;
     Ok(evaluator.output)
 }
 
@@ -38,7 +38,7 @@ enum Flow {
 }
 
 struct Evaluator<'a> {
-    parsed: &'a Parsed<'a>,
+    parsed: &'a ParsedTemplate<'a>,
     pass: &'a Pass,
     output: Vec<u8>,
     variables: Vec<(&'a str, Value)>,
@@ -49,38 +49,40 @@ struct Evaluator<'a> {
 
 impl<'a> Evaluator<'a> {
     fn error(&self, pos: Pos, message: impl Into<String>) -> TemplateError {
-        TemplateError::at(ErrorKind::Execution, self.parsed.text, pos.offset, message)
+        TemplateError::at_offset(ErrorKind::Execution, self.parsed.text, pos.offset, message)
     }
 
-    fn limit(&self, pos: Pos, message: String) -> TemplateError {
-        TemplateError::at(ErrorKind::Limit, self.parsed.text, pos.offset, message)
+    fn limit_error(&self, pos: Pos, message: String) -> TemplateError {
+        TemplateError::at_offset(ErrorKind::Limit, self.parsed.text, pos.offset, message)
     }
 
-    fn template(&mut self, body: &'a ListNode, dot: Value) -> Evaluated<()> {
-        let outer = std::mem::replace(&mut self.variables, vec![("$", dot.clone())]);
-        self.list(body, &dot)?;
-        self.variables = outer;
+    fn eval_template(&mut self, body: &'a ListNode, dot: Value) -> EvalResult<()> {
+        let outer_variables = std::mem::replace(&mut self.variables, vec![("$", dot.clone())]);
+        self.eval_list(body, &dot)?;
+        self.variables = outer_variables;
         Ok(())
     }
 
-    fn named_template(&mut self, pos: Pos, name: &str, dot: Value) -> Evaluated<()> {
+    fn eval_named_template(&mut self, pos: Pos, name: &str, dot: Value) -> EvalResult<()> {
         let body =
             self.parsed.defines.get(name).ok_or_else(|| self.error(pos, format!("template {name:?} not defined")))?;
-        self.template(body, dot)
+        self.eval_template(body, dot)
     }
 
-    fn list(&mut self, list: &'a ListNode, dot: &Value) -> Evaluated<Flow> {
+    fn eval_list(&mut self, list: &'a ListNode, dot: &Value) -> EvalResult<Flow> {
         self.steps += 1 + list.nodes.len() as u64;
         if self.steps > MAX_STEPS {
-            return Err(self.limit(list.pos, format!("the template takes more than {MAX_STEPS} steps")));
+            return Err(self.limit_error(list.pos, format!("the template takes more than {MAX_STEPS} steps")));
         }
         if self.depth >= MAX_CALL_DEPTH {
-            return Err(self.limit(list.pos, format!("blocks and templates nest more than {MAX_CALL_DEPTH} deep")));
+            return Err(
+                self.limit_error(list.pos, format!("blocks and templates nest more than {MAX_CALL_DEPTH} deep"))
+            );
         }
         self.depth += 1;
         let mut flow = Flow::Next;
         for node in &list.nodes {
-            flow = self.node(node, dot)?;
+            flow = self.eval_node(node, dot)?;
             if flow != Flow::Next {
                 break;
             }
@@ -89,22 +91,22 @@ impl<'a> Evaluator<'a> {
         Ok(flow)
     }
 
-    fn node(&mut self, node: &'a Node, dot: &Value) -> Evaluated<Flow> {
+    fn eval_node(&mut self, node: &'a Node, dot: &Value) -> EvalResult<Flow> {
         match node {
             Node::Text(text) => self.write(text.text.as_bytes())?,
-            Node::Action(action) => match self.pipe(&action.pipe, dot)? {
+            Node::Action(action) => match self.eval_pipe(&action.pipe, dot)? {
                 value if !action.pipe.decl.is_empty() => self.bind(&action.pipe, [value]),
                 Value::Nil => self.write(b"<no value>")?,
                 Value::Bytes(bytes) => self.write(&bytes)?,
                 value => self.write(value.to_string().as_bytes())?,
             },
-            Node::List(list) => return self.list(list, dot),
-            Node::If(branch) => return self.conditional(branch, dot, |_| dot.clone()),
-            Node::With(branch) => return self.conditional(branch, dot, |value| value),
-            Node::Range(branch) => return self.range(branch, dot),
+            Node::List(list) => return self.eval_list(list, dot),
+            Node::If(branch) => return self.eval_conditional(branch, dot, |_| dot.clone()),
+            Node::With(branch) => return self.eval_conditional(branch, dot, |value| value),
+            Node::Range(branch) => return self.eval_range(branch, dot),
             Node::Template(call) => {
-                let argument = call.pipe.as_ref().map_or(Ok(Value::Nil), |pipe| self.pipe(pipe, dot))?;
-                self.named_template(call.pos, &call.name, argument)?;
+                let argument = call.pipe.as_ref().map_or(Ok(Value::Nil), |pipe| self.eval_pipe(pipe, dot))?;
+                self.eval_named_template(call.pos, &call.name, argument)?;
             }
             Node::Define(_) => {}
             Node::Break(_) => return Ok(Flow::Break),
@@ -113,7 +115,7 @@ impl<'a> Evaluator<'a> {
         Ok(Flow::Next)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Evaluated<()> {
+    fn write(&mut self, bytes: &[u8]) -> EvalResult<()> {
         if self.output.len() + bytes.len() > MAX_OUTPUT_BYTES {
             return Err(output_too_large());
         }
@@ -126,33 +128,33 @@ impl<'a> Evaluator<'a> {
         for (name, value) in pipe.decl.iter().zip(values) {
             if !pipe.is_assign {
                 self.variables.push((name, value));
-            } else if let Some((_, slot)) = self.variables.iter_mut().rfind(|(known, _)| name == known) {
+            } else if let Some((_, slot)) = self.variables.iter_mut().rfind(|(declared, _)| name == declared) {
                 *slot = value;
             }
         }
     }
 
-    fn conditional(
+    fn eval_conditional(
         &mut self,
         branch: &'a BranchNode,
         dot: &Value,
-        inner: impl FnOnce(Value) -> Value,
-    ) -> Evaluated<Flow> {
-        let outer = self.variables.len();
-        let value = self.pipe(&branch.pipe, dot)?;
+        body_dot: impl FnOnce(Value) -> Value,
+    ) -> EvalResult<Flow> {
+        let scope_start = self.variables.len();
+        let value = self.eval_pipe(&branch.pipe, dot)?;
         self.bind(&branch.pipe, [value.clone()]);
         let flow = match &branch.else_body {
-            _ if value.is_true() => self.list(&branch.body, &inner(value))?,
-            Some(body) => self.list(body, dot)?,
+            _ if value.is_truthy() => self.eval_list(&branch.body, &body_dot(value))?,
+            Some(body) => self.eval_list(body, dot)?,
             None => Flow::Next,
         };
-        self.variables.truncate(outer);
+        self.variables.truncate(scope_start);
         Ok(flow)
     }
 
-    fn range(&mut self, branch: &'a BranchNode, dot: &Value) -> Evaluated<Flow> {
-        let outer = self.variables.len();
-        let value = self.pipe(&branch.pipe, dot)?;
+    fn eval_range(&mut self, branch: &'a BranchNode, dot: &Value) -> EvalResult<Flow> {
+        let scope_start = self.variables.len();
+        let value = self.eval_pipe(&branch.pipe, dot)?;
         let pairs: Box<dyn Iterator<Item = (Value, Value)>> = match &value {
             Value::Nil => Box::new(std::iter::empty()),
             Value::Int(count) => Box::new((0..*count).map(|index| (index.into(), index.into()))),
@@ -164,44 +166,44 @@ impl<'a> Evaluator<'a> {
         for (key, item) in pairs {
             is_empty = false;
             self.bind(&branch.pipe, [key, item.clone()].into_iter().skip(usize::from(branch.pipe.decl.len() == 1)));
-            let flow = self.list(&branch.body, &item)?;
-            self.variables.truncate(outer);
+            let flow = self.eval_list(&branch.body, &item)?;
+            self.variables.truncate(scope_start);
             if flow == Flow::Break {
                 break;
             }
         }
         let Some(body) = branch.else_body.as_ref().filter(|_| is_empty) else { return Ok(Flow::Next) };
         self.bind(&branch.pipe, [value.clone(), value]);
-        let flow = self.list(body, dot)?;
-        self.variables.truncate(outer);
+        let flow = self.eval_list(body, dot)?;
+        self.variables.truncate(scope_start);
         Ok(flow)
     }
 
-    fn pipe(&mut self, pipe: &'a PipeNode, dot: &Value) -> Evaluated {
+    fn eval_pipe(&mut self, pipe: &'a PipeNode, dot: &Value) -> EvalResult {
         let mut piped = None;
         for command in &pipe.commands {
             if let Some((head, arguments)) = command.args.split_first() {
-                piped = Some(self.expr(head, arguments, piped, dot)?);
+                piped = Some(self.eval_expr(head, arguments, piped, dot)?);
             }
         }
         Ok(piped.unwrap_or(Value::Nil))
     }
 
-    fn arguments(&mut self, exprs: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated<Vec<Value>> {
-        exprs.iter().map(|expr| self.expr(expr, &[], None, dot)).chain(piped.map(Ok)).collect()
+    fn eval_arguments(&mut self, exprs: &'a [Expr], piped: Option<Value>, dot: &Value) -> EvalResult<Vec<Value>> {
+        exprs.iter().map(|expr| self.eval_expr(expr, &[], None, dot)).chain(piped.map(Ok)).collect()
     }
 
-    fn expr(&mut self, expr: &'a Expr, arguments: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated {
+    fn eval_expr(&mut self, expr: &'a Expr, arguments: &'a [Expr], piped: Option<Value>, dot: &Value) -> EvalResult {
         let (base, path): (Value, &[SmolStr]) = match expr {
-            Expr::Identifier(pos, name) => return self.call(*pos, name, arguments, piped, dot),
+            Expr::Identifier(pos, name) => return self.eval_call(*pos, name, arguments, piped, dot),
             Expr::Dot(_) => (dot.clone(), &[]),
             Expr::Field(_, path) => (dot.clone(), path),
-            Expr::Variable(pos, name, path) => match self.variables.iter().rfind(|(known, _)| name == known) {
+            Expr::Variable(pos, name, path) => match self.variables.iter().rfind(|(declared, _)| name == declared) {
                 Some((_, value)) => (value.clone(), path),
                 None => return Err(self.error(*pos, format!("undefined variable {name:?}"))),
             },
-            Expr::Chain(_, base, path) => (self.expr(base, &[], None, dot)?, path),
-            Expr::Pipe(_, pipe) => (self.pipe(pipe, dot)?, &[]),
+            Expr::Chain(_, base, path) => (self.eval_expr(base, &[], None, dot)?, path),
+            Expr::Pipe(_, pipe) => (self.eval_pipe(pipe, dot)?, &[]),
             Expr::String(_, text) => (Value::from(&**text), &[]),
             Expr::Number(_, Number::Int(number)) => (Value::Int(*number), &[]),
             Expr::Number(_, Number::Float(number)) => (Value::Float(*number), &[]),
@@ -209,7 +211,7 @@ impl<'a> Evaluator<'a> {
             Expr::Bool(_, value) => (Value::Bool(*value), &[]),
             Expr::Nil(_) => (Value::Nil, &[]),
         };
-        let arguments = self.arguments(arguments, piped, dot)?;
+        let arguments = self.eval_arguments(arguments, piped, dot)?;
         if path.is_empty() && !arguments.is_empty() {
             return Err(self.error(expr.pos(), "can't give an argument to something that is not a function"));
         }
@@ -223,38 +225,47 @@ impl<'a> Evaluator<'a> {
         })
     }
 
-    fn call(&mut self, pos: Pos, name: &str, arguments: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated {
+    fn eval_call(
+        &mut self,
+        pos: Pos,
+        name: &str,
+        arguments: &'a [Expr],
+        piped: Option<Value>,
+        dot: &Value,
+    ) -> EvalResult {
         let call_error = |this: &Self, error: CallError| this.error(pos, format!("error calling {name}: {error}"));
         if matches!(name, "and" | "or") {
             let mut last = None;
             for argument in arguments {
-                let value = self.expr(argument, &[], None, dot)?;
-                if value.is_true() == (name == "or") {
+                let value = self.eval_expr(argument, &[], None, dot)?;
+                if value.is_truthy() == (name == "or") {
                     return Ok(value);
                 }
                 last = Some(value);
             }
             return piped.or(last).ok_or_else(|| call_error(self, CallError::new("want at least 1 argument, got 0")));
         }
-        let arguments = self.arguments(arguments, piped, dot)?;
+        let arguments = self.eval_arguments(arguments, piped, dot)?;
         self.pass.check_enabled(name).map_err(|error| call_error(self, error))?;
         let Some(function) = functions::find(name) else { return self.execute_template(pos, &arguments) };
         let value = function.call(self.pass, &arguments).map_err(|error| call_error(self, error))?;
         // The output limit is not enough: a string in a variable can keep doubling without ever being written.
         if value.as_bytes().is_some_and(|bytes| bytes.len() > MAX_OUTPUT_BYTES) {
-            return Err(self.limit(pos, format!("the result of {name} is larger than {} MiB", MAX_OUTPUT_BYTES >> 20)));
+            return Err(
+                self.limit_error(pos, format!("the result of {name} is larger than {} MiB", MAX_OUTPUT_BYTES >> 20))
+            );
         }
         Ok(value)
     }
 
-    fn execute_template(&mut self, pos: Pos, arguments: &[Value]) -> Evaluated {
+    fn execute_template(&mut self, pos: Pos, arguments: &[Value]) -> EvalResult {
         let (name, dot) = match arguments {
             [Value::Str(name)] => (name, Value::Nil),
             [Value::Str(name), dot] => (name, dot.clone()),
             _ => return Err(self.error(pos, "executeTemplate takes the name of a template and at most one value")),
         };
-        let outer = std::mem::take(&mut self.output);
-        self.named_template(pos, name, dot)?;
-        Ok(Value::from_bytes(std::mem::replace(&mut self.output, outer)))
+        let outer_output = std::mem::take(&mut self.output);
+        self.eval_named_template(pos, name, dot)?;
+        Ok(Value::from_bytes(std::mem::replace(&mut self.output, outer_output)))
     }
 }

@@ -8,7 +8,7 @@ use crate::pass::Pass;
 use crate::value::{Map, MapKind, Value};
 
 pub(super) fn select(receiver: &Value, name: &str, pass: &Pass, arguments: &[Value]) -> CallResult {
-    if let Some(result) = functions::method(receiver, name, &Call { pass, arguments }) {
+    if let Some(result) = functions::call_method(receiver, name, &Call { pass, arguments }) {
         return result;
     }
     if !arguments.is_empty() {
@@ -20,14 +20,14 @@ pub(super) fn select(receiver: &Value, name: &str, pass: &Pass, arguments: &[Val
             (Some(value), _) => Ok(value.clone()),
             (None, Some(text)) if name == "String" => Ok(Value::Str(text.clone())),
             (None, _) => {
-                let known: Vec<&str> = record.fields.iter().map(|(field, _)| *field).collect();
-                fail!("can't evaluate field {name} in type {}, which has {}", record.type_name, known.join(", "))
+                let field_names: Vec<&str> = record.fields.iter().map(|(field, _)| *field).collect();
+                fail!("can't evaluate field {name} in type {}, which has {}", record.type_name, field_names.join(", "))
             }
         },
         Value::Map(map) => match items_method(map, name).or_else(|| map.get(name)) {
             Some(value) => Ok(value),
             None if strict => fail!("map has no entry for key {name:?}"),
-            None => Ok(map.zero()),
+            None => Ok(map.zero_value()),
         },
         Value::Nil if strict => fail!("nil data; no entry for key {name:?}"),
         Value::Nil => Ok(Value::Nil),
@@ -85,7 +85,7 @@ pub(super) fn scratch_method(
                 fail!("scratch.{name}: the value of {key:?} is not a map");
             };
             if name == "MapSet" || map.get(call.str(1)?).is_none() {
-                functions::store(map, call.str(1)?, call.value(2))?;
+                functions::insert_checked(map, call.str(1)?, call.value(2))?;
             }
         }
     }

@@ -55,7 +55,7 @@ const FILTERS: &[Binding] = &[
     ("regex_replace", "regexReplaceAll", &["pattern", "to", "_"]),
 ];
 
-pub(super) fn names() -> String {
+pub(super) fn function_names() -> String {
     FUNCTIONS.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", ")
 }
 
@@ -76,25 +76,29 @@ pub(super) fn register(tera: &mut Tera, pass: &Arc<Pass>) {
 
 fn call(pass: &Pass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kwargs) -> TeraResult<tera::Value> {
     let (name, target, parameters) = *binding;
-    let failed = |message: String| tera::Error::message(format!("error calling {name}: {message}"));
-    let known =
+    let call_error = |message: String| tera::Error::message(format!("error calling {name}: {message}"));
+    let parameter_names =
         || parameters.iter().map(|parameter| parameter.trim_end_matches('?')).filter(|parameter| *parameter != "_");
-    if let Some((unknown, _)) = kwargs.iter().find(|(key, _)| !known().any(|parameter| key.as_str() == Some(parameter)))
+    if let Some((unknown, _)) =
+        kwargs.iter().find(|(key, _)| !parameter_names().any(|parameter| key.as_str() == Some(parameter)))
     {
-        return Err(failed(format!("unknown argument {unknown}; it takes ({})", Vec::from_iter(known()).join(", "))));
+        return Err(call_error(format!(
+            "unknown argument {unknown}; it takes ({})",
+            Vec::from_iter(parameter_names()).join(", ")
+        )));
     }
     let mut arguments = Vec::new();
     let mut tag = None;
     for parameter in parameters {
-        let given = if *parameter == "_" { piped.cloned() } else { kwargs.get(parameter.trim_end_matches('?'))? };
-        match given {
-            Some(value) if value.is_undefined() => return Err(failed("the value is not defined".to_owned())),
+        let argument = if *parameter == "_" { piped.cloned() } else { kwargs.get(parameter.trim_end_matches('?'))? };
+        match argument {
+            Some(value) if value.is_undefined() => return Err(call_error("the value is not defined".to_owned())),
             Some(value) if *parameter == "tag?" => tag = Some(value),
             Some(value) => {
                 arguments.push(tag.take().map_or_else(|| from_tera(&value), |tag| format!("{tag}.{value}").into()))
             }
             None if parameter.ends_with('?') => {}
-            None => return Err(failed(format!("the argument {parameter} is missing"))),
+            None => return Err(call_error(format!("the argument {parameter} is missing"))),
         }
     }
     let target = match (target, arguments.len()) {
@@ -102,9 +106,9 @@ fn call(pass: &Pass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kw
         ("key", 2) => "keyOrDefault",
         _ => target,
     };
-    let function = functions::find(target).ok_or_else(|| failed("no such function".to_owned()))?;
+    let function = functions::find(target).ok_or_else(|| call_error("no such function".to_owned()))?;
     let result = pass.check_enabled(target).and_then(|()| function.call(pass, &arguments));
-    result.map(|value| to_tera(&value)).map_err(|error| failed(error.0))
+    result.map(|value| to_tera(&value)).map_err(|error| call_error(error.0))
 }
 
 fn from_tera(value: &tera::Value) -> Value {

@@ -8,9 +8,9 @@ use nomadd_model::{
 use nomadd_template::Engine::{Go, Tera};
 use nomadd_template::Inputs;
 
-use crate::{output, render};
+use crate::{render, render_to_string};
 
-fn cluster() -> Inputs {
+fn cluster_inputs() -> Inputs {
     let node = |number: u8, alive| CatalogNode {
         id: NodeId::from_random([number; 16]),
         name: format!("n{number}").as_str().into(),
@@ -65,21 +65,24 @@ fn services_are_filtered_by_health_and_tag_in_both_engines() {
         (Tera, r#"{{ nomad_service(name="web", count=2, key="k") | length }}"#, "2"),
         (Tera, r#"{{ env(name="NOMAD_PORT_http") }} {{ env(name="X", default="<d>") }}"#, "8080 <d>"),
     ] {
-        assert_eq!(output(engine, text, &cluster()), expected, "{text}");
+        assert_eq!(render_to_string(engine, text, &cluster_inputs()), expected, "{text}");
     }
 }
 
 #[test]
-fn the_items_of_a_variable_print_as_their_values() {
+fn variable_items_print_as_their_values() {
     let text = r#"{{ with nomadVar "app" }}{{ .user }} {{ .user.Value | toUpper }} [{{ .nope }}] {{ .password | toJSON }}
 {{- range .Tuples }} {{ .K }}{{ end }} {{ .Metadata.Path }} {{ .Parent.Items.user }}{{ end }} {{ nomadVarExists "absent" }}"#;
-    assert_eq!(output(Go, text, &cluster()), r#"admin ADMIN [] "hunter2\n\"x\"" password user app admin false"#);
+    assert_eq!(
+        render_to_string(Go, text, &cluster_inputs()),
+        r#"admin ADMIN [] "hunter2\n\"x\"" password user app admin false"#
+    );
     let text = r#"{% for k, v in nomad_var(path="app") %}{{ k }}={{ v | to_json }} {% endfor %}"#;
-    assert_eq!(output(Tera, text, &cluster()), r#"password="hunter2\n\"x\"" user="admin" "#);
+    assert_eq!(render_to_string(Tera, text, &cluster_inputs()), r#"password="hunter2\n\"x\"" user="admin" "#);
 }
 
 #[test]
-fn a_pass_with_missing_data_has_no_output_and_names_what_it_waits_for() {
+fn pass_with_missing_data_has_no_output_and_lists_missing_dependencies() {
     for (engine, text) in [
         (Go, r#"{{ nomadVar "absent" }}{{ nomadService "x" }}{{ index (service "db") 0 }}"#),
         (
@@ -87,32 +90,32 @@ fn a_pass_with_missing_data_has_no_output_and_names_what_it_waits_for() {
             r#"{{ nomad_var(path="absent") }}{{ nomad_service(name="x") }}{{ service(name="db") | first | upper }}"#,
         ),
     ] {
-        let rendered = render(engine, text, &cluster());
+        let rendered = render(engine, text, &cluster_inputs());
         assert_eq!(rendered.output, Ok(None));
-        assert_eq!(rendered.used.len(), 3);
+        assert_eq!(rendered.data_keys.len(), 3);
         let expected = ["health.service(db|passing)", "nomad.service(x)", "nomad.var.block(absent@default.global)"];
         assert_eq!(Vec::from_iter(rendered.missing), expected);
     }
 }
 
 #[test]
-fn errors_do_not_show_values_of_variables() {
+fn errors_redact_variable_values() {
     for (engine, text) in [
         (Go, r#"{{ (nomadVar "app").password.Value | parseInt }}"#),
         (Go, r#"{{ (nomadVar "app").password.Value | toUpper | parseBool }}"#),
         (Go, r#"{{ sprig_fail (nomadVar "app").password.Value }}"#),
         (Tera, r#"{% set v = nomad_var(path="app") %}{{ v.password | int }}"#),
     ] {
-        let message = render(engine, text, &cluster()).output.unwrap_err().to_string();
+        let message = render(engine, text, &cluster_inputs()).output.unwrap_err().to_string();
         assert!(message.contains("[redacted]") && !message.to_lowercase().contains("hunter"), "{message}");
     }
 }
 
 #[test]
-fn a_request_and_its_inputs_survive_the_way_to_the_worker() {
+fn request_and_response_round_trip_through_the_worker_encoding() {
     let text = r#"{{ (nomadVar "app").user }} {{ len (service "web") }}"#;
-    let frame = nomadd_template::worker::encode_request(&crate::request(Go, text), &cluster()).unwrap();
+    let frame = nomadd_template::worker::encode_request(&crate::request(Go, text), &cluster_inputs()).unwrap();
     let (request, inputs) = rmp_serde::from_slice(&frame[4..]).unwrap();
-    let answer = rmp_serde::to_vec_named(&nomadd_template::render(request, inputs, None)).unwrap();
-    assert_eq!(nomadd_template::worker::decode_response(&answer).unwrap().output.unwrap().unwrap().0.0, b"admin 2");
+    let response = rmp_serde::to_vec_named(&nomadd_template::render(request, inputs, None)).unwrap();
+    assert_eq!(nomadd_template::worker::decode_response(&response).unwrap().output.unwrap().unwrap().0.0, b"admin 2");
 }

@@ -6,7 +6,7 @@ use nomadd_template::{ErrorKind, Inputs, check};
 use crate::{render, request};
 
 #[test]
-fn the_check_names_line_column_and_cause() {
+fn check_reports_line_column_and_cause() {
     for (engine, text, expected) in [
         (Go, "a\n {{ if true }}x", "line 2, column 2: if is never closed"),
         (Go, "{{ end }}", "line 1, column 1: unexpected {{end}}"),
@@ -33,7 +33,7 @@ fn the_check_names_line_column_and_cause() {
 }
 
 #[test]
-fn the_check_refuses_text_that_would_exhaust_a_parser() {
+fn check_rejects_text_that_would_exhaust_a_parser() {
     for (engine, text) in [
         (Go, format!("{{{{if 1}}}}{}{{{{end}}}}", "{{else if 1}}".repeat(50_000))),
         (Go, format!("{{{{{}}}}}", "(".repeat(100_000))),
@@ -49,7 +49,7 @@ fn the_check_refuses_text_that_would_exhaust_a_parser() {
 }
 
 #[test]
-fn no_prefix_of_a_template_makes_the_check_panic() {
+fn check_does_not_panic_on_truncated_templates() {
     let text =
         r#"{{- define "ü" }}{{ $a, $b := 'x' | (f .A).B }}{{ else with `ä` -}}{% for a in [1] %}{# é #}{{ end }}"#;
     for (end, _) in text.char_indices() {
@@ -61,7 +61,7 @@ fn no_prefix_of_a_template_makes_the_check_panic() {
 }
 
 #[test]
-fn a_runaway_template_meets_a_limit() {
+fn runaway_template_hits_a_limit() {
     for (engine, text) in [
         (Go, r#"{{ define "a" }}{{ template "a" }}{{ end }}{{ template "a" }}"#),
         (Go, r#"{{ $s := "x" }}{{ range 64 }}{{ $s = print $s $s }}{{ end }}"#),
@@ -74,7 +74,7 @@ fn a_runaway_template_meets_a_limit() {
 }
 
 #[test]
-fn an_error_at_run_time_has_a_position() {
+fn execution_error_has_a_position() {
     let error = |text: &str| {
         let mut request = request(Go, text);
         request.error_on_missing_key = true;
@@ -88,7 +88,7 @@ fn an_error_at_run_time_has_a_position() {
 }
 
 #[test]
-fn a_curly_quote_in_an_action_is_named() {
+fn syntax_error_points_out_a_curly_quote() {
     for (engine, text) in [(Go, "{{ env \u{201c}A\u{201d} }}"), (Tera, "{{ env(name=\u{201c}A\u{201d}) }}")] {
         let message = check(text, engine, "", "").unwrap_err().to_string();
         assert!(message.contains("curly quote"), "{text}: {message}");

@@ -3,13 +3,13 @@
 use nomadd_template::Engine::Go;
 use nomadd_template::Inputs;
 
-use crate::{output, render};
+use crate::{render, render_to_string};
 
 /// Each line is a template and, as a JSON string after a tab, what consul-template 0.41.1 prints for it.
 const CASES: &str = include_str!("consul-template.tsv");
 
 #[test]
-fn templates_print_what_consul_template_prints() {
+fn output_matches_consul_template() {
     let mut differences = Vec::new();
     for (text, expected) in CASES.lines().map(|line| line.split_once('\t').unwrap()) {
         let expected: String = serde_json::from_str(expected).unwrap();
@@ -30,7 +30,7 @@ fn decoded_binary_data_is_written_unchanged() {
 
 #[test]
 fn a_password_hash_verifies() {
-    let line = output(Go, r#"{{ sprig_htpasswd "user" "pass" }}"#, &Inputs::default());
+    let line = render_to_string(Go, r#"{{ sprig_htpasswd "user" "pass" }}"#, &Inputs::default());
     assert!(bcrypt::verify("pass", line.strip_prefix("user:").unwrap()).unwrap());
 }
 
@@ -39,7 +39,7 @@ fn a_generated_ca_signs_a_certificate() {
     let text = r#"{{ $ca := sprig_genCAWithKey "test-ca" 30 (sprig_genPrivateKey "ecdsa") }}
 {{- $leaf := sprig_genSignedCertWithKey "web" (sprig_list "10.0.0.1") nil 7 $ca (sprig_genPrivateKey "ed25519") }}
 {{- $ca.Cert }}{{ $leaf.Cert }}"#;
-    let text = output(Go, text, &Inputs::default());
+    let text = render_to_string(Go, text, &Inputs::default());
     let pems: Vec<_> = x509_parser::pem::Pem::iter_from_buffer(text.as_bytes()).map(Result::unwrap).collect();
     let (ca, leaf) = (pems[0].parse_x509().unwrap(), pems[1].parse_x509().unwrap());
     leaf.verify_signature(Some(ca.public_key())).unwrap();

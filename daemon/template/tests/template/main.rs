@@ -8,7 +8,7 @@ mod functions;
 mod stores;
 
 use nomadd_model::Redacted;
-use nomadd_template::{Engine, Inputs, Rendered, Request};
+use nomadd_template::{Engine, Inputs, RenderResult, Request};
 
 fn request(engine: Engine, text: &str) -> Request {
     Request {
@@ -22,14 +22,14 @@ fn request(engine: Engine, text: &str) -> Request {
     }
 }
 
-fn render(engine: Engine, text: &str, inputs: &Inputs) -> Rendered {
+fn render(engine: Engine, text: &str, inputs: &Inputs) -> RenderResult {
     nomadd_template::render(request(engine, text), inputs.clone(), None)
 }
 
 #[track_caller]
-fn output(engine: Engine, text: &str, inputs: &Inputs) -> String {
+fn render_to_string(engine: Engine, text: &str, inputs: &Inputs) -> String {
     match render(engine, text, inputs) {
-        Rendered { output: Ok(Some(bytes)), .. } => String::from_utf8(bytes.0.0).unwrap(),
+        RenderResult { output: Ok(Some(bytes)), .. } => String::from_utf8(bytes.0.0).unwrap(),
         other => panic!("{text}: {other:?}"),
     }
 }

@@ -6,7 +6,7 @@ use nomadd_model::{Bytes, DataKey, DataValue, KvEntry, Redacted};
 use nomadd_template::Engine::{Go, Tera};
 use nomadd_template::{Inputs, Request, SecretOperation, SecretQuery};
 
-use crate::{output, render, request};
+use crate::{render, render_to_string, request};
 
 fn inputs() -> Inputs {
     let value = |pairs: &[(&str, &str)]| {
@@ -75,12 +75,12 @@ fn keys_and_secrets_render_in_both_engines() {
         (Go, r#"{{ with pkiCert "pki/issue/w" "cn = a=b" }}{{ .Cert }}{{ .Data.Key }}{{ end }}"#, "C\nK\n"),
         (Tera, r#"{% set s = secret(path="pki/issue/w", data={"cn": "a=b"}) %}{{ s.Data.certificate }}"#, "C"),
     ] {
-        assert_eq!(output(engine, text, &inputs()), expected, "{text}");
+        assert_eq!(render_to_string(engine, text, &inputs()), expected, "{text}");
     }
 }
 
 #[test]
-fn what_is_missing_is_named_without_the_parameters_of_a_write() {
+fn missing_dependencies_omit_vault_write_parameters() {
     let rendered =
         render(Go, r#"{{ key "absent" }}{{ safeLs "absent" }}{{ (secret "a" "k=hunter2").Data.x }}"#, &inputs());
     assert_eq!((rendered.output, rendered.secrets.len()), (Ok(None), 1));
@@ -88,10 +88,10 @@ fn what_is_missing_is_named_without_the_parameters_of_a_write() {
 }
 
 #[test]
-fn errors_show_no_secret_and_name_a_missing_vault_block() {
+fn errors_redact_secrets_and_report_a_missing_vault_block() {
     let text = r#"{{ sprig_fail (secret "kv/db").Data.password }}"#;
     let message = render(Go, text, &inputs()).output.unwrap_err().to_string();
     assert!(message.contains("[redacted]") && !message.contains("hunter2"), "{message}");
-    let without = nomadd_template::render(Request { has_vault: false, ..request(Go, text) }, inputs(), None);
-    assert!(without.output.unwrap_err().to_string().contains("add a vault block"));
+    let without_vault = nomadd_template::render(Request { has_vault: false, ..request(Go, text) }, inputs(), None);
+    assert!(without_vault.output.unwrap_err().to_string().contains("add a vault block"));
 }

@@ -25,10 +25,10 @@ use crate::csi::wire::Map;
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout of an identity or capability query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-const ATTEMPTS: u32 = 3;
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_ATTEMPTS: u32 = 3;
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// A plugin's error message is truncated to this length.
-const MAX_MESSAGE: usize = 1024;
+const MAX_MESSAGE_CHARS: usize = 1024;
 
 /// A call that failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,8 +84,8 @@ impl CsiClient {
     where
         A: prost::Message + Default + 'static,
     {
-        let answer = self.attempt(path, super::wire::Empty {}, QUERY_TIMEOUT.min(self.timeout)).await;
-        answer.map_err(|status| call_error(path, &status, &Map::new()))
+        let response = self.call_once(path, super::wire::Empty {}, QUERY_TIMEOUT.min(self.timeout)).await;
+        response.map_err(|status| call_error(path, &status, &Map::new()))
     }
 
     /// Runs an idempotent volume operation. The values of `secrets` are removed from an error's message.
@@ -94,11 +94,12 @@ impl CsiClient {
         Q: prost::Message + Clone + 'static,
         A: prost::Message + Default + 'static,
     {
-        let (mut attempt, mut backoff) = (1, nomadd_runtime::Backoff::new(FIRST_BACKOFF, FIRST_BACKOFF * ATTEMPTS));
+        let (mut attempt, mut backoff) =
+            (1, nomadd_runtime::Backoff::new(INITIAL_BACKOFF, INITIAL_BACKOFF * MAX_ATTEMPTS));
         loop {
-            match self.attempt(path, request.clone(), self.timeout).await {
-                Ok(answer) => return Ok(answer),
-                Err(status) if attempt < ATTEMPTS && matches!(status.code(), Code::Unavailable | Code::Aborted) => {
+            match self.call_once(path, request.clone(), self.timeout).await {
+                Ok(response) => return Ok(response),
+                Err(status) if attempt < MAX_ATTEMPTS && matches!(status.code(), Code::Unavailable | Code::Aborted) => {
                     backoff.sleep().await;
                     attempt += 1;
                 }
@@ -107,7 +108,7 @@ impl CsiClient {
         }
     }
 
-    async fn attempt<Q, A>(&self, path: &'static str, request: Q, timeout: Duration) -> Result<A, Status>
+    async fn call_once<Q, A>(&self, path: &'static str, request: Q, timeout: Duration) -> Result<A, Status>
     where
         Q: prost::Message + 'static,
         A: prost::Message + Default + 'static,
@@ -115,27 +116,27 @@ impl CsiClient {
         let call = async {
             let endpoint = Endpoint::from_static("http://localhost");
             let channel = endpoint.connect_with_connector(Connector(self.socket.clone())).await;
-            let mut grpc = tonic::client::Grpc::new(channel.map_err(|error| self.unreachable(&error))?);
-            grpc.ready().await.map_err(|error| self.unreachable(&error))?;
+            let mut grpc = tonic::client::Grpc::new(channel.map_err(|error| self.unavailable_status(&error))?);
+            grpc.ready().await.map_err(|error| self.unavailable_status(&error))?;
             let mut request = tonic::Request::new(request);
             request.set_timeout(timeout);
             match grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await {
                 Ok(response) => Ok(response.into_inner()),
                 // Only a status that was created locally has a source: the connection broke, as when the plugin
                 // crashes.
-                Err(status) if std::error::Error::source(&status).is_some() => Err(self.unreachable(&status)),
+                Err(status) if std::error::Error::source(&status).is_some() => Err(self.unavailable_status(&status)),
                 Err(status) => Err(status),
             }
         };
         let started = tokio::time::Instant::now();
         match tokio::time::timeout(timeout, call).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(message)) => Ok(message),
             Ok(Err(status)) if started.elapsed() < timeout => Err(status),
             _ => Err(Status::deadline_exceeded(format!("the plugin did not respond within {timeout:?}"))),
         }
     }
 
-    fn unreachable(&self, mut error: &dyn std::error::Error) -> Status {
+    fn unavailable_status(&self, mut error: &dyn std::error::Error) -> Status {
         while let Some(source) = error.source() {
             error = source;
         }
@@ -155,7 +156,7 @@ pub(super) fn redact(message: &str, secrets: &Map) -> String {
     let mut values: Vec<_> = secrets.values().filter(|value| !value.is_empty()).collect();
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     let redacted = values.iter().fold(message.to_owned(), |text, value| text.replace(*value, "\0"));
-    redacted.chars().take(MAX_MESSAGE).collect::<String>().replace('\0', "[REDACTED]")
+    redacted.chars().take(MAX_MESSAGE_CHARS).collect::<String>().replace('\0', "[REDACTED]")
 }
 
 /// Connects through a file descriptor, so that the path length does not matter and a symlink planted by the task is not
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_in_place_of_the_socket_is_refused() {
+    async fn rejects_a_symlink_instead_of_the_socket() {
         let dir = tempfile::tempdir().unwrap();
         let _listener = tokio::net::UnixListener::bind(dir.path().join("other")).unwrap();
         std::os::unix::fs::symlink("other", dir.path().join("csi.sock")).unwrap();

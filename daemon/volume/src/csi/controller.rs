@@ -4,14 +4,14 @@ use nomadd_model::{CSIControllerInfo, CSISnapshot, CSIVolume, VolumeOutcome, Vol
 
 use crate::csi::client::ignore_not_found;
 use crate::csi::wire::{self, Empty, Map};
-use crate::csi::{CsiClient, Registry, Role, convert};
+use crate::csi::{CsiClient, PluginRole, Registry, convert};
 use crate::error::Error;
 
-type Outcome = Result<VolumeOutcome, Error>;
+type ControllerResult = Result<VolumeOutcome, Error>;
 
 /// Checks with the provider that the volume exists and has the requested capabilities.
-pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
-    let (client, _) = controller(plugins, &volume.plugin_id).await?;
+pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
+    let (client, _) = healthy_controller(plugins, &volume.plugin_id).await?;
     let requested = convert::requested_capabilities(volume)?;
     let request = wire::ValidateRequest {
         volume_id: convert::external_id(volume),
@@ -22,13 +22,13 @@ pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     };
     let path = "/csi.v1.Controller/ValidateVolumeCapabilities";
     let wire::ValidateResponse { confirmed, message } = client.call(path, request, &volume.secrets).await?;
-    let modes = |it: &wire::VolumeCapability| (it.access_mode.clone(), it.block.is_some());
+    let modes = |capability: &wire::VolumeCapability| (capability.access_mode.clone(), capability.block.is_some());
     // Some plugins return neither a confirmation nor a message, which counts as confirmation.
-    let is_refused = confirmed.map_or(!message.is_empty(), |confirmed| {
+    let is_rejected = confirmed.map_or(!message.is_empty(), |confirmed| {
         let confirmed: Vec<_> = confirmed.volume_capabilities.iter().map(modes).collect();
-        !confirmed.is_empty() && !requested.iter().all(|it| confirmed.contains(&modes(it)))
+        !confirmed.is_empty() && !requested.iter().all(|capability| confirmed.contains(&modes(capability)))
     });
-    if is_refused {
+    if is_rejected {
         let message = super::client::redact(&message, &volume.secrets);
         return Err(Error::Invalid(format!("the plugin does not confirm the volume's capabilities: {message}")));
     }
@@ -36,14 +36,14 @@ pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 }
 
 /// Creates the volume, or finds the one with its name.
-pub async fn create(plugins: &Registry, volume: &CSIVolume) -> Outcome {
-    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
-    require(capabilities.supports_create_delete, "creating volumes")?;
-    require(volume.clone_id.is_empty() || capabilities.supports_clone, "cloning volumes")?;
-    require(volume.snapshot_id.is_empty() || capabilities.supports_create_delete_snapshot, "snapshots")?;
+pub async fn create(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
+    let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
+    require_capability(capabilities.supports_create_delete, "creating volumes")?;
+    require_capability(volume.clone_id.is_empty() || capabilities.supports_clone, "cloning volumes")?;
+    require_capability(volume.snapshot_id.is_empty() || capabilities.supports_create_delete_snapshot, "snapshots")?;
     let response: wire::CreateVolumeResponse =
         client.call("/csi.v1.Controller/CreateVolume", convert::create_request(volume)?, &volume.secrets).await?;
-    let created = response.volume.filter(|it| !it.volume_id.is_empty());
+    let created = response.volume.filter(|volume_info| !volume_info.volume_id.is_empty());
     let created = created.ok_or_else(|| Error::Invalid("CreateVolume returned no volume ID".to_owned()))?;
     Ok(VolumeOutcome {
         external_id: created.volume_id,
@@ -55,20 +55,20 @@ pub async fn create(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 }
 
 /// Deletes the volume and its data.
-pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> Outcome {
+pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
-    require(capabilities.supports_create_delete, "deleting volumes")?;
+    let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
+    require_capability(capabilities.supports_create_delete, "deleting volumes")?;
     let request = wire::DeleteRequest { id: convert::external_id(volume), secrets: volume.secrets.0.clone() };
     ignore_not_found::<Empty>(client.call("/csi.v1.Controller/DeleteVolume", request, &volume.secrets).await)?;
     Ok(VolumeOutcome::default())
 }
 
 /// Grows the volume to its requested capacity.
-pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
+pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
-    require(capabilities.supports_expand, "expanding volumes")?;
+    let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
+    require_capability(capabilities.supports_expand, "expanding volumes")?;
     let request = wire::ControllerExpandRequest {
         volume_id: convert::external_id(volume),
         capacity_range: convert::capacity_range(volume),
@@ -82,16 +82,16 @@ pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 }
 
 /// Attaches the volume to a node, if the plugin supports attaching.
-pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> Outcome {
+pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> ControllerResult {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
+    let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
     if !capabilities.supports_attach_detach {
         return Ok(VolumeOutcome::default());
     }
     let request = wire::ControllerPublishRequest {
         volume_id: convert::external_id(volume),
         node_id,
-        volume_capability: Some(convert::used_capability(usage)?),
+        volume_capability: Some(convert::usage_capability(usage)?),
         readonly: usage.read_only && capabilities.supports_read_only_attach,
         secrets: volume.secrets.0.clone(),
         volume_context: volume.context.clone(),
@@ -102,14 +102,14 @@ pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usa
 }
 
 /// Detaches the volume from one node. Success fences that node, so a plugin that cannot detach is an error.
-pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> Outcome {
+pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> ControllerResult {
     if node_id.is_empty() {
         // The plugin would detach the volume from every node.
         return Err(Error::Invalid("cannot detach a volume without the provider's ID of the node".to_owned()));
     }
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
-    let (client, capabilities) = controller(plugins, &volume.plugin_id).await?;
-    require(capabilities.supports_attach_detach, "detaching volumes")?;
+    let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
+    require_capability(capabilities.supports_attach_detach, "detaching volumes")?;
     let (volume_id, secrets) = (convert::external_id(volume), volume.secrets.0.clone());
     let request = wire::ControllerUnpublishRequest { volume_id, node_id, secrets };
     let path = "/csi.v1.Controller/ControllerUnpublishVolume";
@@ -118,34 +118,40 @@ pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> 
 }
 
 /// Takes a snapshot, or finds the one with its name.
-pub async fn create_snapshot(plugins: &Registry, wanted: CSISnapshot) -> Outcome {
-    let (client, capabilities) = controller(plugins, &wanted.plugin_id).await?;
-    require(capabilities.supports_create_delete_snapshot, "snapshots")?;
+pub async fn create_snapshot(plugins: &Registry, requested: CSISnapshot) -> ControllerResult {
+    let (client, capabilities) = healthy_controller(plugins, &requested.plugin_id).await?;
+    require_capability(capabilities.supports_create_delete_snapshot, "snapshots")?;
     let request = wire::CreateSnapshotRequest {
-        source_volume_id: wanted.external_source_volume_id,
-        name: wanted.name.clone(),
-        secrets: wanted.secrets.0.clone(),
-        parameters: wanted.parameters,
+        source_volume_id: requested.external_source_volume_id,
+        name: requested.name.clone(),
+        secrets: requested.secrets.0.clone(),
+        parameters: requested.parameters,
     };
-    let entry = client.call("/csi.v1.Controller/CreateSnapshot", request, &wanted.secrets).await?;
-    let created = convert::snapshot(entry, &wanted.plugin_id);
-    let created = CSISnapshot { name: wanted.name, source_volume_id: wanted.source_volume_id, ..created };
+    let entry = client.call("/csi.v1.Controller/CreateSnapshot", request, &requested.secrets).await?;
+    let created = convert::snapshot(entry, &requested.plugin_id);
+    let created = CSISnapshot { name: requested.name, source_volume_id: requested.source_volume_id, ..created };
     Ok(VolumeOutcome { snapshots: vec![created], ..VolumeOutcome::default() })
 }
 
 /// Deletes a snapshot.
-pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Outcome {
-    let (client, capabilities) = controller(plugins, &snapshot.plugin_id).await?;
-    require(capabilities.supports_create_delete_snapshot, "snapshots")?;
+pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> ControllerResult {
+    let (client, capabilities) = healthy_controller(plugins, &snapshot.plugin_id).await?;
+    require_capability(capabilities.supports_create_delete_snapshot, "snapshots")?;
     let request = wire::DeleteRequest { id: snapshot.id, secrets: snapshot.secrets.0.clone() };
     ignore_not_found::<Empty>(client.call("/csi.v1.Controller/DeleteSnapshot", request, &snapshot.secrets).await)?;
     Ok(VolumeOutcome::default())
 }
 
 /// Lists one page of the provider's snapshots.
-pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_entries: i32, token: String) -> Outcome {
-    let (client, capabilities) = controller(plugins, id).await?;
-    require(capabilities.supports_list_snapshots, "listing snapshots")?;
+pub async fn list_snapshots(
+    plugins: &Registry,
+    id: &str,
+    secrets: &Map,
+    max_entries: i32,
+    token: String,
+) -> ControllerResult {
+    let (client, capabilities) = healthy_controller(plugins, id).await?;
+    require_capability(capabilities.supports_list_snapshots, "listing snapshots")?;
     let request =
         wire::ListSnapshotsRequest { max_entries, starting_token: token, secrets: secrets.clone(), ..<_>::default() };
     let wire::ListSnapshotsResponse { entries, next_token } =
@@ -155,9 +161,9 @@ pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_ent
 }
 
 /// Lists one page of the provider's volumes.
-pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token: String) -> Outcome {
-    let (client, capabilities) = controller(plugins, id).await?;
-    require(capabilities.supports_list_volumes, "listing volumes")?;
+pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token: String) -> ControllerResult {
+    let (client, capabilities) = healthy_controller(plugins, id).await?;
+    require_capability(capabilities.supports_list_volumes, "listing volumes")?;
     let request = wire::ListVolumesRequest { max_entries, starting_token: token };
     let wire::ListVolumesResponse { entries, next_token } =
         client.call("/csi.v1.Controller/ListVolumes", request, &Map::new()).await?;
@@ -165,11 +171,11 @@ pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token:
     Ok(VolumeOutcome { volumes, next_token, ..VolumeOutcome::default() })
 }
 
-async fn controller(plugins: &Registry, id: &str) -> Result<(CsiClient, CSIControllerInfo), Error> {
-    let plugin = plugins.get(id, Role::Controller).await?;
+async fn healthy_controller(plugins: &Registry, id: &str) -> Result<(CsiClient, CSIControllerInfo), Error> {
+    let plugin = plugins.get(id, PluginRole::Controller).await?;
     Ok((plugin.client.clone(), plugin.info.controller_info.clone().unwrap_or_default()))
 }
 
-fn require(is_supported: bool, what: &'static str) -> Result<(), Error> {
-    if is_supported { Ok(()) } else { Err(Error::Unsupported(what)) }
+fn require_capability(is_supported: bool, feature: &'static str) -> Result<(), Error> {
+    if is_supported { Ok(()) } else { Err(Error::Unsupported(feature)) }
 }

@@ -30,13 +30,21 @@ pub(super) fn capability(
     Ok(wire::VolumeCapability { block, mount, access_mode: Some(wire::Kind { value }) })
 }
 
-pub(super) fn used_capability(usage: &VolumeUsage) -> Result<wire::VolumeCapability, Error> {
+pub(super) fn usage_capability(usage: &VolumeUsage) -> Result<wire::VolumeCapability, Error> {
     capability(&usage.access_mode, &usage.attachment_mode, usage.mount_options.as_ref())
 }
 
 pub(super) fn requested_capabilities(volume: &CSIVolume) -> Result<Vec<wire::VolumeCapability>, Error> {
     let requested = volume.requested_capabilities.iter();
-    requested.map(|it| capability(&it.access_mode, &it.attachment_mode, volume.mount_options.as_ref())).collect()
+    requested
+        .map(|capability_request| {
+            capability(
+                &capability_request.access_mode,
+                &capability_request.attachment_mode,
+                volume.mount_options.as_ref(),
+            )
+        })
+        .collect()
 }
 
 pub(super) fn capacity_range(volume: &CSIVolume) -> Option<wire::CapacityRange> {
@@ -53,10 +61,10 @@ pub(super) fn create_request(volume: &CSIVolume) -> Result<wire::CreateVolumeReq
     let source = |id: &String| (!id.is_empty()).then(|| wire::SourceId { id: id.clone() });
     let content = wire::ContentSource { snapshot: source(&volume.snapshot_id), volume: source(&volume.clone_id) };
     let topologies =
-        |all: &[CSITopology]| all.iter().map(|it| wire::Topology { segments: it.segments.clone() }).collect();
-    let requirements = (volume.requested_topologies.as_ref()).map(|it| wire::TopologyRequirement {
-        requisite: topologies(&it.required),
-        preferred: topologies(&it.preferred),
+        |list: &[CSITopology]| list.iter().map(|value| wire::Topology { segments: value.segments.clone() }).collect();
+    let requirements = (volume.requested_topologies.as_ref()).map(|value| wire::TopologyRequirement {
+        requisite: topologies(&value.required),
+        preferred: topologies(&value.preferred),
     });
     Ok(wire::CreateVolumeRequest {
         name: if volume.name.is_empty() { volume.id.clone() } else { volume.name.clone() },
@@ -64,8 +72,8 @@ pub(super) fn create_request(volume: &CSIVolume) -> Result<wire::CreateVolumeReq
         volume_capabilities: requested_capabilities(volume)?,
         parameters: volume.parameters.clone(),
         secrets: volume.secrets.0.clone(),
-        volume_content_source: Some(content).filter(|it| *it != wire::ContentSource::default()),
-        accessibility_requirements: requirements.filter(|it| *it != wire::TopologyRequirement::default()),
+        volume_content_source: Some(content).filter(|value| *value != wire::ContentSource::default()),
+        accessibility_requirements: requirements.filter(|value| *value != wire::TopologyRequirement::default()),
     })
 }
 

@@ -19,8 +19,8 @@ pub enum PluginKind {
 
 impl PluginKind {
     /// Parses the `type` of a `csi_plugin` block.
-    pub fn from_word(word: &str) -> Option<Self> {
-        match word {
+    pub fn parse(name: &str) -> Option<Self> {
+        match name {
             "controller" => Some(Self::Controller),
             "node" => Some(Self::Node),
             "monolith" => Some(Self::Monolith),
@@ -40,7 +40,7 @@ pub async fn fingerprint(client: &CsiClient, kind: PluginKind, previous: Option<
     }
     let mut info = match previous {
         Some(previous) => previous.clone(),
-        None => describe(client, kind).await?,
+        None => query_static_info(client, kind).await?,
     };
     if let Some(node) = &mut info.node_info {
         let capabilities: wire::ServiceCapabilities = client.query("/csi.v1.Node/NodeGetCapabilities").await?;
@@ -50,12 +50,13 @@ pub async fn fingerprint(client: &CsiClient, kind: PluginKind, previous: Option<
         node.supports_stats = capabilities.has(node_rpc::GET_VOLUME_STATS);
     }
     if kind == PluginKind::Controller || (kind == PluginKind::Monolith && info.requires_controller_plugin) {
-        info.controller_info = Some(controller(&client.query("/csi.v1.Controller/ControllerGetCapabilities").await?));
+        info.controller_info =
+            Some(controller_info(&client.query("/csi.v1.Controller/ControllerGetCapabilities").await?));
     }
     Ok(CSIInfo { healthy: true, health_description: "healthy".to_owned(), ..info })
 }
 
-async fn describe(client: &CsiClient, kind: PluginKind) -> Result<CSIInfo, Error> {
+async fn query_static_info(client: &CsiClient, kind: PluginKind) -> Result<CSIInfo, Error> {
     let identity: wire::PluginInfo = client.query("/csi.v1.Identity/GetPluginInfo").await?;
     let services: wire::PluginCapabilities = client.query("/csi.v1.Identity/GetPluginCapabilities").await?;
     let mut info = CSIInfo {
@@ -81,7 +82,7 @@ async fn describe(client: &CsiClient, kind: PluginKind) -> Result<CSIInfo, Error
     Ok(info)
 }
 
-fn controller(capabilities: &wire::ServiceCapabilities) -> CSIControllerInfo {
+fn controller_info(capabilities: &wire::ServiceCapabilities) -> CSIControllerInfo {
     CSIControllerInfo {
         supports_attach_detach: capabilities.has(controller_rpc::PUBLISH_UNPUBLISH_VOLUME),
         supports_clone: capabilities.has(controller_rpc::CLONE_VOLUME),

@@ -16,15 +16,15 @@ use tokio::sync::watch;
 
 use crate::csi::client::ignore_not_found;
 use crate::csi::wire::{self, Empty, Map};
-use crate::csi::{Plugin, Registry, Role, convert};
-use crate::error::{Error, blocking};
+use crate::csi::{Plugin, PluginRole, Registry, convert};
+use crate::error::{Error, run_blocking};
 use crate::lock::KeyedLock;
 use crate::mount;
-use crate::records::{Records, create_private, path_component};
+use crate::records::{RecordStore, create_private_dir, path_component};
 
 /// A volume claim that the servers have granted.
 #[derive(Clone, Debug)]
-pub struct Grant {
+pub struct GrantedClaim {
     /// The allocation that holds the claim.
     pub allocation: AllocationId,
     /// The label of the job's `volume` block.
@@ -39,7 +39,7 @@ pub struct Grant {
 
 /// Everything needed to unpublish a volume. It contains no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct PublishRecord {
     allocation: AllocationId,
     label: String,
     namespace: String,
@@ -56,13 +56,13 @@ struct Record {
     releasing: bool,
 }
 
-impl Record {
-    fn new(grant: &Grant, plugin: &Plugin) -> Self {
-        let Grant { allocation, label, volume, usage, .. } = grant;
+impl PublishRecord {
+    fn new(claim: &GrantedClaim, plugin: &Plugin) -> Self {
+        let GrantedClaim { allocation, label, volume, usage, .. } = claim;
         let access = if usage.read_only { "ro" } else { "rw" };
         let usage = path_component(&format!("{access}-{}-{}", usage.attachment_mode, usage.access_mode));
         let tail = Path::new(&path_component(&volume.id)).join(usage);
-        let stages = plugin.info.node_info.as_ref().is_some_and(|info| info.requires_node_stage_volume);
+        let requires_staging = plugin.info.node_info.as_ref().is_some_and(|info| info.requires_node_stage_volume);
         Self {
             allocation: *allocation,
             label: label.clone(),
@@ -70,7 +70,7 @@ impl Record {
             volume_id: volume.id.clone(),
             external_id: convert::external_id(volume),
             plugin_id: volume.plugin_id.clone(),
-            staging: stages.then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&tail)),
+            staging: requires_staging.then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&tail)),
             target: Path::new("per-alloc").join(allocation.to_string()).join(tail),
             published: false,
             releasing: false,
@@ -81,7 +81,7 @@ impl Record {
         format!("{}-{}", self.allocation, self.label)
     }
 
-    fn is_of(&self, allocation: AllocationId, volume: &CSIVolume) -> bool {
+    fn belongs_to(&self, allocation: AllocationId, volume: &CSIVolume) -> bool {
         self.allocation == allocation && self.namespace == volume.namespace && self.volume_id == volume.id
     }
 }
@@ -92,20 +92,22 @@ pub struct Publisher {
     root: PathBuf,
     plugins: Arc<Registry>,
     tasks: Tasks,
-    disk: Records,
-    records: watch::Sender<BTreeMap<String, Record>>,
-    volumes: KeyedLock,
+    store: RecordStore,
+    records: watch::Sender<BTreeMap<String, PublishRecord>>,
+    volume_locks: KeyedLock,
     /// Held while directories that several volumes share are created or removed.
-    directories: tokio::sync::Mutex<()>,
+    directory_lock: tokio::sync::Mutex<()>,
 }
 
 impl Publisher {
     /// Loads the records under `root`, which need not exist and must contain no symlinks.
     pub async fn open(root: PathBuf, plugins: Arc<Registry>, tasks: Tasks) -> Result<Arc<Self>, Error> {
-        let disk = Records(root.join("published"));
-        let records = watch::Sender::new(disk.load::<Record>().await?.into_iter().map(|it| (it.key(), it)).collect());
-        let (volumes, directories) = Default::default();
-        Ok(Arc::new(Self { root, plugins, tasks, disk, records, volumes, directories }))
+        let store = RecordStore(root.join("published"));
+        let records = watch::Sender::new(
+            store.load::<PublishRecord>().await?.into_iter().map(|record| (record.key(), record)).collect(),
+        );
+        let (volume_locks, directory_lock) = Default::default();
+        Ok(Arc::new(Self { root, plugins, tasks, store, records, volume_locks, directory_lock }))
     }
 
     /// The host path of a node plugin's base directory. It outlives the plugin's allocations.
@@ -115,7 +117,9 @@ impl Publisher {
 
     /// Returns the mount path if the volume was published before an agent restart and is still mounted.
     pub async fn restore(&self, allocation: AllocationId, label: &str) -> Result<Option<PathBuf>, Error> {
-        let found = self.select(|it| it.allocation == allocation && it.label == label && it.published).pop();
+        let found = self
+            .find_records(|stored| stored.allocation == allocation && stored.label == label && stored.published)
+            .pop();
         let Some(record) = found else { return Ok(None) };
         let target = self.base_dir(&record.plugin_id).join(record.target);
         Ok(is_mounted(&target).await?.then_some(target))
@@ -125,32 +129,35 @@ impl Publisher {
     ///
     /// The work continues if this future is dropped, so that a later `unpublish` cannot overtake a mount that is still
     /// in progress.
-    pub async fn publish(self: &Arc<Self>, grant: Grant) -> Result<PathBuf, Error> {
-        let plugin = self.plugins.get(&grant.volume.plugin_id, Role::Node).await?;
-        let record = Record::new(&grant, &plugin);
+    pub async fn publish(self: &Arc<Self>, claim: GrantedClaim) -> Result<PathBuf, Error> {
+        let plugin = self.plugins.get(&claim.volume.plugin_id, PluginRole::Node).await?;
+        let record = PublishRecord::new(&claim, &plugin);
         let guard = self.lock(&record).await;
         // Insert before the first cancellation point, so that `unpublish` finds the record and waits for the lock.
-        self.records.send_modify(|all| drop(all.insert(record.key(), record.clone())));
+        self.records.send_modify(|records| drop(records.insert(record.key(), record.clone())));
         let this = Arc::clone(self);
         let work = self.tasks.spawn(TaskKind::Background, async move {
             let _guard = guard;
-            this.mount(&plugin, grant, record).await
+            this.mount(&plugin, claim, record).await
         });
         work.await.ok().flatten().unwrap_or(Err(Error::ShuttingDown))
     }
 
     /// Records that the allocation's tasks are being stopped; see [`Self::wait_for_releases`].
-    pub fn expect_release(&self, allocation: AllocationId) {
-        self.records.send_modify(|all| {
-            all.values_mut().filter(|it| it.allocation == allocation).for_each(|it| it.releasing = true)
+    pub fn mark_releasing(&self, allocation: AllocationId) {
+        self.records.send_modify(|records| {
+            records
+                .values_mut()
+                .filter(|record| record.allocation == allocation)
+                .for_each(|record| record.releasing = true)
         });
     }
 
     /// Unmounts all volumes of an allocation whose tasks have exited. A failure does not prevent the other unmounts.
     pub async fn unpublish(&self, allocation: AllocationId) -> Result<(), Error> {
-        self.expect_release(allocation);
+        self.mark_releasing(allocation);
         let mut result = Ok(());
-        for record in self.select(|it| it.allocation == allocation) {
+        for record in self.find_records(|stored| stored.allocation == allocation) {
             result = result.and(self.unmount(record).await);
         }
         result
@@ -158,7 +165,7 @@ impl Publisher {
 
     /// Unmounts one volume of an allocation whose tasks have exited.
     pub async fn unpublish_volume(&self, allocation: AllocationId, volume: &CSIVolume) -> Result<(), Error> {
-        for record in self.select(|it| it.is_of(allocation, volume)) {
+        for record in self.find_records(|stored| stored.belongs_to(allocation, volume)) {
             self.unmount(record).await?;
         }
         Ok(())
@@ -166,10 +173,12 @@ impl Publisher {
 
     /// Expands the file system of a published volume. Does nothing if the volume is not published.
     pub async fn expand(&self, allocation: AllocationId, volume: &CSIVolume, usage: &VolumeUsage) -> Result<(), Error> {
-        let Some(record) = self.select(|it| it.is_of(allocation, volume)).pop() else { return Ok(()) };
-        let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
+        let Some(record) = self.find_records(|stored| stored.belongs_to(allocation, volume)).pop() else {
+            return Ok(());
+        };
+        let plugin = self.plugins.get(&record.plugin_id, PluginRole::Node).await?;
         let _guard = self.lock(&record).await;
-        if !self.records.borrow().get(&record.key()).is_some_and(|it| it.published) {
+        if !self.records.borrow().get(&record.key()).is_some_and(|stored| stored.published) {
             return Ok(());
         }
         if !plugin.info.node_info.as_ref().is_some_and(|info| info.supports_expand) {
@@ -180,7 +189,7 @@ impl Publisher {
             volume_path: path_in_plugin(&plugin, Some(&record.target)),
             capacity_range: convert::capacity_range(volume),
             staging_target_path: path_in_plugin(&plugin, record.staging.as_ref()),
-            volume_capability: Some(convert::used_capability(usage)?),
+            volume_capability: Some(convert::usage_capability(usage)?),
             secrets: volume.secrets.0.clone(),
         };
         let Empty {} = plugin.client.call("/csi.v1.Node/NodeExpandVolume", request, &volume.secrets).await?;
@@ -189,27 +198,29 @@ impl Publisher {
 
     /// Whether any volume of the plugin is fully or partially mounted.
     pub fn has_volumes(&self, plugin_id: &str) -> bool {
-        self.records.borrow().values().any(|it| it.plugin_id == plugin_id)
+        self.records.borrow().values().any(|record| record.plugin_id == plugin_id)
     }
 
     /// Waits until the plugin has unmounted the volumes of all stopping allocations, except the one that runs the
     /// plugin.
-    pub async fn wait_for_releases(&self, plugin_id: &str, own: AllocationId) {
-        let is_pending = |it: &Record| it.plugin_id == plugin_id && it.allocation != own && it.releasing;
-        drop(self.records.subscribe().wait_for(|all| !all.values().any(is_pending)).await);
+    pub async fn wait_for_releases(&self, plugin_id: &str, plugin_allocation: AllocationId) {
+        let is_pending = |record: &PublishRecord| {
+            record.plugin_id == plugin_id && record.allocation != plugin_allocation && record.releasing
+        };
+        drop(self.records.subscribe().wait_for(|records| !records.values().any(is_pending)).await);
     }
 
-    async fn mount(&self, plugin: &Plugin, grant: Grant, record: Record) -> Result<PathBuf, Error> {
-        let Grant { volume, usage, publish_context, .. } = grant;
-        let capability = Some(convert::used_capability(&usage)?);
-        self.disk.put(&record.key(), record.clone()).await?;
+    async fn mount(&self, plugin: &Plugin, claim: GrantedClaim, record: PublishRecord) -> Result<PathBuf, Error> {
+        let GrantedClaim { volume, usage, publish_context, .. } = claim;
+        let capability = Some(convert::usage_capability(&usage)?);
+        self.store.put(&record.key(), record.clone()).await?;
         let base = self.base_dir(&record.plugin_id);
         let target = base.join(&record.target);
         // The plugin creates the target itself: a directory, or a file for a block device.
         let parents = record.staging.iter().map(PathBuf::as_path).chain(record.target.parent());
         let parents: Vec<_> = parents.map(|path| base.join(path)).collect();
-        let directories = self.directories.lock().await;
-        let creation = blocking(move || parents.iter().try_for_each(|path| create_private(path))).await;
+        let directories = self.directory_lock.lock().await;
+        let creation = run_blocking(move || parents.iter().try_for_each(|path| create_private_dir(path))).await;
         drop(directories);
         creation?;
 
@@ -243,60 +254,63 @@ impl Publisher {
         Ok(target)
     }
 
-    async fn unmount(&self, record: Record) -> Result<(), Error> {
+    async fn unmount(&self, record: PublishRecord) -> Result<(), Error> {
         let _guard = self.lock(&record).await;
         let Some(record) = self.records.borrow().get(&record.key()).cloned() else { return Ok(()) };
-        let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
+        let plugin = self.plugins.get(&record.plugin_id, PluginRole::Node).await?;
         if record.published {
             self.set_published(record.clone(), false).await?;
         }
-        let shares_staging = |other: &Record| {
+        let shares_staging = |other: &PublishRecord| {
             other.key() != record.key() && other.plugin_id == record.plugin_id && other.staging == record.staging
         };
-        let staging = record.staging.as_ref().filter(|_| self.select(shares_staging).is_empty());
+        let staging = record.staging.as_ref().filter(|_| self.find_records(shares_staging).is_empty());
         let steps =
             [("/csi.v1.Node/NodeUnpublishVolume", Some(&record.target)), ("/csi.v1.Node/NodeUnstageVolume", staging)];
         let base = self.base_dir(&record.plugin_id);
         for (call, path) in steps {
             let Some(path) = path else { continue };
-            let (volume_id, on_host) = (record.external_id.clone(), base.join(path));
+            let (volume_id, host_path) = (record.external_id.clone(), base.join(path));
             let request = wire::NodeUnmountRequest { volume_id, path: path_in_plugin(&plugin, Some(path)) };
             ignore_not_found::<Empty>(plugin.client.call(call, request, &Map::new()).await)?;
-            if is_mounted(&on_host).await? {
-                return Err(Error::StillMounted(on_host));
+            if is_mounted(&host_path).await? {
+                return Err(Error::StillMounted(host_path));
             }
-            let _directories = self.directories.lock().await;
+            let _directories = self.directory_lock.lock().await;
             // The directory of a concurrent publish is empty too, and must not be removed.
-            let others = self.select(|other| other.key() != record.key());
-            let needed = others.into_iter().flat_map(|other| [Some(other.target), other.staging]).flatten();
-            let needed: Vec<_> = needed.collect();
-            let unused = path.ancestors().take(3).take_while(|it| !needed.iter().any(|path| path.starts_with(it)));
-            let unused: Vec<_> = unused.map(|it| base.join(it)).collect();
-            blocking(move || {
+            let other_records = self.find_records(|other| other.key() != record.key());
+            let paths_in_use =
+                other_records.into_iter().flat_map(|other| [Some(other.target), other.staging]).flatten();
+            let paths_in_use: Vec<_> = paths_in_use.collect();
+            let unused =
+                path.ancestors().take(3).take_while(|dir| !paths_in_use.iter().any(|path| path.starts_with(dir)));
+            let unused: Vec<_> = unused.map(|dir| base.join(dir)).collect();
+            run_blocking(move || {
                 // A non-empty directory belongs to the plugin and stays.
                 unused.iter().for_each(|path| drop(fs::remove_dir(path)));
                 Ok(())
             })
             .await?;
         }
-        self.disk.remove(&record.key()).await?;
-        self.records.send_modify(|all| drop(all.remove(&record.key())));
+        self.store.remove(&record.key()).await?;
+        self.records.send_modify(|records| drop(records.remove(&record.key())));
         Ok(())
     }
 
-    async fn set_published(&self, record: Record, published: bool) -> Result<(), Error> {
+    async fn set_published(&self, record: PublishRecord, published: bool) -> Result<(), Error> {
         let key = record.key();
-        self.disk.put(&key, Record { published, ..record }).await?;
-        self.records.send_modify(|all| all.get_mut(&key).into_iter().for_each(|it| it.published = published));
+        self.store.put(&key, PublishRecord { published, ..record }).await?;
+        self.records
+            .send_modify(|records| records.get_mut(&key).into_iter().for_each(|stored| stored.published = published));
         Ok(())
     }
 
-    fn select(&self, wanted: impl Fn(&Record) -> bool) -> Vec<Record> {
-        self.records.borrow().values().filter(|record| wanted(record)).cloned().collect()
+    fn find_records(&self, predicate: impl Fn(&PublishRecord) -> bool) -> Vec<PublishRecord> {
+        self.records.borrow().values().filter(|record| predicate(record)).cloned().collect()
     }
 
-    async fn lock(&self, record: &Record) -> tokio::sync::OwnedMutexGuard<()> {
-        self.volumes.lock(&format!("{}/{}", record.namespace, record.volume_id)).await
+    async fn lock(&self, record: &PublishRecord) -> tokio::sync::OwnedMutexGuard<()> {
+        self.volume_locks.lock(&format!("{}/{}", record.namespace, record.volume_id)).await
     }
 }
 
@@ -307,5 +321,5 @@ fn path_in_plugin(plugin: &Plugin, path: Option<&PathBuf>) -> String {
 
 async fn is_mounted(path: &Path) -> Result<bool, Error> {
     let path = path.to_owned();
-    blocking(move || mount::is_mount_point(&path).map_err(Error::io("check for a mount at", &path))).await
+    run_blocking(move || mount::is_mount_point(&path).map_err(Error::io("check for a mount at", &path))).await
 }

@@ -13,18 +13,18 @@ use crate::error::Error;
 use crate::lock::KeyedLock;
 
 /// How long an operation waits for its plugin, which may be restarting.
-const PLUGIN_WAIT: Duration = Duration::from_secs(5);
+const PLUGIN_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The service of a plugin that a call needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum PluginRole {
     /// The controller service.
     Controller,
     /// The node service.
     Node,
 }
 
-impl std::fmt::Display for Role {
+impl std::fmt::Display for PluginRole {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if *self == Self::Node { "node" } else { "controller" })
     }
@@ -44,8 +44,8 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    fn serves(&self, role: Role) -> bool {
-        if role == Role::Node { self.info.node_info.is_some() } else { self.info.controller_info.is_some() }
+    fn serves(&self, role: PluginRole) -> bool {
+        if role == PluginRole::Node { self.info.node_info.is_some() } else { self.info.controller_info.is_some() }
     }
 }
 
@@ -59,23 +59,24 @@ pub struct Registry {
 impl Registry {
     /// Adds or replaces an instance.
     pub fn insert(&self, key: &str, plugin: Plugin) {
-        self.instances.send_modify(|all| drop(all.insert(key.to_owned(), Arc::new(plugin))));
+        self.instances.send_modify(|by_key| drop(by_key.insert(key.to_owned(), Arc::new(plugin))));
     }
 
     /// Removes an instance.
     pub fn remove(&self, key: &str) {
-        self.instances.send_modify(|all| drop(all.remove(key)));
+        self.instances.send_modify(|by_key| drop(by_key.remove(key)));
     }
 
     /// The instances that the node advertises for a role, by plugin ID. They are the ones that receive calls.
-    pub fn advertised(&self, role: Role) -> BTreeMap<String, CSIInfo> {
-        let mut plugins: Vec<_> = self.instances.borrow().values().filter(|it| it.serves(role)).cloned().collect();
-        plugins.sort_by_key(|it| (it.info.healthy, it.generation));
+    pub fn advertised(&self, role: PluginRole) -> BTreeMap<String, CSIInfo> {
+        let mut plugins: Vec<_> =
+            self.instances.borrow().values().filter(|instance| instance.serves(role)).cloned().collect();
+        plugins.sort_by_key(|instance| (instance.info.healthy, instance.generation));
         let entry = |plugin: Arc<Plugin>| {
             let mut info = plugin.info.clone();
             match role {
-                Role::Controller => info.node_info = None,
-                Role::Node => info.controller_info = None,
+                PluginRole::Controller => info.node_info = None,
+                PluginRole::Node => info.controller_info = None,
             }
             (info.plugin_id.clone(), info)
         };
@@ -83,14 +84,14 @@ impl Registry {
     }
 
     /// The newest instance of a plugin, a healthy one if there is any.
-    pub async fn get(&self, id: &str, role: Role) -> Result<Arc<Plugin>, Error> {
-        let best = |all: &BTreeMap<String, Arc<Plugin>>| {
-            let instances = all.values().filter(|it| it.info.plugin_id == id && it.serves(role));
-            instances.max_by_key(|it| (it.info.healthy, it.generation)).cloned()
+    pub async fn get(&self, id: &str, role: PluginRole) -> Result<Arc<Plugin>, Error> {
+        let best = |by_key: &BTreeMap<String, Arc<Plugin>>| {
+            let instances = by_key.values().filter(|instance| instance.info.plugin_id == id && instance.serves(role));
+            instances.max_by_key(|instance| (instance.info.healthy, instance.generation)).cloned()
         };
         let mut instances = self.instances.subscribe();
-        let healthy = instances.wait_for(|all| best(all).is_some_and(|it| it.info.healthy));
-        drop(tokio::time::timeout(PLUGIN_WAIT, healthy).await);
+        let healthy = instances.wait_for(|by_key| best(by_key).is_some_and(|instance| instance.info.healthy));
+        drop(tokio::time::timeout(PLUGIN_WAIT_TIMEOUT, healthy).await);
         best(&self.instances.borrow()).ok_or_else(|| Error::NoPlugin { id: id.to_owned(), role })
     }
 

@@ -314,13 +314,13 @@ pub mod access_mode {
 impl ServiceCapabilities {
     /// Whether the service has declared this capability.
     pub fn has(&self, rpc: i32) -> bool {
-        self.capabilities.iter().filter_map(|it| it.rpc.as_ref()).any(|kind| kind.value == rpc)
+        self.capabilities.iter().filter_map(|capability| capability.rpc.as_ref()).any(|kind| kind.value == rpc)
     }
 }
 
 impl PluginCapabilities {
     /// Whether the plugin has declared this service.
     pub fn has(&self, service: i32) -> bool {
-        self.capabilities.iter().filter_map(|it| it.service.as_ref()).any(|kind| kind.value == service)
+        self.capabilities.iter().filter_map(|capability| capability.service.as_ref()).any(|kind| kind.value == service)
     }
 }

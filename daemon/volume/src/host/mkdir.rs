@@ -51,10 +51,10 @@ impl Options {
             return Ok(());
         }
         // Rename it into place last, so that a crash cannot leave it with the wrong owner.
-        let new = path.with_added_extension("new");
-        fs::create_dir_all(&new)?;
-        std::os::unix::fs::chown(&new, self.uid, self.gid)?;
-        fs::set_permissions(&new, fs::Permissions::from_mode(self.mode))?;
-        fs::rename(&new, path)
+        let temp_path = path.with_added_extension("new");
+        fs::create_dir_all(&temp_path)?;
+        std::os::unix::fs::chown(&temp_path, self.uid, self.gid)?;
+        fs::set_permissions(&temp_path, fs::Permissions::from_mode(self.mode))?;
+        fs::rename(&temp_path, path)
     }
 }

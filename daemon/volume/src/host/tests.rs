@@ -18,7 +18,7 @@ fn volume(plugin: &str, parameters: &[(&str, &str)]) -> HostVolume {
 
 /// A child process writes the script: if this process had it open, a parallel test's fork would make executing it fail
 /// with `ETXTBSY`.
-fn install(root: &Path, id: &str, script: &str) {
+fn install_plugin(root: &Path, id: &str, script: &str) {
     fs::create_dir_all(root.join("plugins")).unwrap();
     let mut writer = std::process::Command::new("sh");
     writer.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" > "$2" && chmod +x "$2""#, "sh", script]);
@@ -26,7 +26,7 @@ fn install(root: &Path, id: &str, script: &str) {
 }
 
 #[tokio::test]
-async fn a_directory_keeps_its_data_until_it_is_deleted() {
+async fn mkdir_volume_persists_until_deleted() {
     let root = tempfile::tempdir().unwrap();
     let created = HostVolumes::new(settings(root.path())).create(volume("mkdir", &[("mode", "0751")])).await.unwrap();
     let path = Path::new(&created.host_path);
@@ -34,11 +34,11 @@ async fn a_directory_keeps_its_data_until_it_is_deleted() {
     fs::write(path.join("file"), "kept").unwrap();
 
     let volumes = HostVolumes::new(settings(root.path()));
-    assert_eq!(volumes.recorded().await.unwrap(), std::slice::from_ref(&created));
+    assert_eq!(volumes.stored_volumes().await.unwrap(), std::slice::from_ref(&created));
     assert_eq!(volumes.restore(&created).await.unwrap().as_ref(), Some(&created));
     assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "kept");
-    let twin = volumes.create(HostVolume { id: "id-2".into(), ..created.clone() }).await.unwrap_err();
-    assert!(twin.to_string().contains("already has a host volume named \"data\""), "{twin}");
+    let duplicate = volumes.create(HostVolume { id: "id-2".into(), ..created.clone() }).await.unwrap_err();
+    assert!(duplicate.to_string().contains("already has a host volume named \"data\""), "{duplicate}");
 
     volumes.delete(created.clone()).await.unwrap();
     assert!(!path.exists());
@@ -46,7 +46,7 @@ async fn a_directory_keeps_its_data_until_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn wrong_parameters_are_named_and_create_nothing() {
+async fn invalid_parameters_are_reported_and_create_nothing() {
     let root = tempfile::tempdir().unwrap();
     let volumes = HostVolumes::new(settings(root.path()));
     for (key, value) in [("mode", "999"), ("uid", "root"), ("owner", "1")] {
@@ -66,7 +66,7 @@ async fn deleting_a_registered_volume_leaves_its_directory() {
     fs::create_dir(&path).unwrap();
     volumes.create(registered.clone()).await.unwrap();
     volumes.delete(registered).await.unwrap();
-    assert!(path.exists() && volumes.recorded().await.unwrap().is_empty());
+    assert!(path.exists() && volumes.stored_volumes().await.unwrap().is_empty());
 }
 
 #[tokio::test]
@@ -76,29 +76,29 @@ async fn an_external_plugin_is_fingerprinted_and_creates_and_deletes() {
         fingerprint) echo '{"version": "1.2.3"}';;
         create) mkdir -p $p; echo "$DHV_PARAMETERS" > $p/in; echo "{\"path\": \"$p\", \"bytes\": $DHV_CAPACITY_MIN_BYTES}";;
         delete) rm "$DHV_CREATED_PATH/in";; esac"#;
-    install(root.path(), "good", script);
-    install(root.path(), "broken", r#"echo '{"error": "no disk"}'; exit 3"#);
+    install_plugin(root.path(), "good", script);
+    install_plugin(root.path(), "broken", r#"echo '{"error": "no disk"}'; exit 3"#);
     let volumes = HostVolumes::new(settings(root.path()));
     let expected = [("good", "1.2.3"), ("mkdir", "0.0.1")].map(|(id, version)| (id.to_owned(), version.to_owned()));
     assert_eq!(volumes.fingerprint().await, BTreeMap::from(expected));
 
     let error = volumes.create(volume("broken", &[])).await.unwrap_err();
     assert_eq!(error.to_string(), "host volume plugin \"broken\": create: exit status: 3: no disk");
-    let outside = volumes.create(volume("../plugins/good", &[])).await.unwrap_err();
-    assert!(outside.to_string().contains("the name of a file"), "{outside}");
-    let wanted = HostVolume { requested_capacity_min_bytes: 42, ..volume("good", &[("a", "b")]) };
-    assert_eq!(volumes.create(wanted.clone()).await.unwrap().capacity_bytes, 42);
+    let path_error = volumes.create(volume("../plugins/good", &[])).await.unwrap_err();
+    assert!(path_error.to_string().contains("the name of a file"), "{path_error}");
+    let requested = HostVolume { requested_capacity_min_bytes: 42, ..volume("good", &[("a", "b")]) };
+    assert_eq!(volumes.create(requested.clone()).await.unwrap().capacity_bytes, 42);
     let input = root.path().join("volumes/data/in");
     assert_eq!(fs::read_to_string(&input).unwrap(), "{\"a\":\"b\"}\n");
-    volumes.delete(wanted).await.unwrap();
+    volumes.delete(requested).await.unwrap();
     assert!(!input.exists());
 }
 
 #[tokio::test]
-async fn a_plugin_that_hangs_or_floods_ends_in_an_error() {
+async fn hanging_or_flooding_plugin_returns_an_error() {
     let root = tempfile::tempdir().unwrap();
-    install(root.path(), "hangs", "sleep 600");
-    install(root.path(), "floods", "head -c 5000000 /dev/zero");
+    install_plugin(root.path(), "hangs", "sleep 600");
+    install_plugin(root.path(), "floods", "head -c 5000000 /dev/zero");
     let settings = settings(root.path());
     let hang = external::run(&settings, "hangs", "create", Vec::new(), Duration::from_millis(50)).await.unwrap_err();
     assert!(hang.to_string().contains("was killed"), "{hang}");

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use nomadd_fuzz::reseal;
+use nomadd_fuzz::fix_checksums;
 use nomadd_model::{Evaluation, Job, Node, NodeStatus, SecretId, Task, TaskGroup, Time};
 use nomadd_state::{Command, JobDeregister, JobRegister, NodeRegister, NodeStatusSet, State, snapshot};
 
@@ -65,7 +65,7 @@ fn segment() -> Vec<u8> {
     bytes.extend_from_slice(&1_u64.to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&body);
-    reseal::segment(&mut bytes);
+    fix_checksums::segment(&mut bytes);
     bytes
 }
 
@@ -80,61 +80,62 @@ fn archive(stream: &[u8]) -> Vec<u8> {
         bytes.extend_from_slice(part);
     }
     bytes.extend_from_slice(&[0; 16]);
-    reseal::archive(&mut bytes);
+    fix_checksums::archive(&mut bytes);
     bytes
 }
 
 #[test]
 #[ignore = "regenerates corpus files"]
-fn write_the_stored_inputs() {
+fn regenerate_stored_data_inputs() {
     let mut state = State::new();
     let mut empty = Vec::new();
     snapshot::write(&state, &mut empty).expect("an empty snapshot");
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus");
-    let keep = |target: &str, name: &str, bytes: &[u8]| {
+    let write_input = |target: &str, name: &str, bytes: &[u8]| {
         std::fs::write(directory.join(target).join(name), bytes).expect("the input is written")
     };
     for (index, (name, command)) in commands().into_iter().enumerate() {
-        keep("command", name, &command.encode().expect("the command encodes"));
+        write_input("command", name, &command.encode().expect("the command encodes"));
         state.apply(index as u64 + 1, Time(1_700_000_000_000_000_000), command);
     }
     let mut full = Vec::new();
     snapshot::write(&state, &mut full).expect("a snapshot");
-    keep("snapshot", "empty", &empty);
-    keep("snapshot", "small", &full);
-    keep("archive", "empty", &archive(&empty));
-    keep("archive", "small", &archive(&full));
-    let whole = segment();
-    keep("log_segment", "whole", &whole);
-    keep("log_segment", "torn", &whole[..whole.len() - 40]);
+    write_input("snapshot", "empty", &empty);
+    write_input("snapshot", "small", &full);
+    write_input("archive", "empty", &archive(&empty));
+    write_input("archive", "small", &archive(&full));
+    let complete = segment();
+    write_input("log_segment", "whole", &complete);
+    write_input("log_segment", "torn", &complete[..complete.len() - 40]);
 }
 
 /// Wire inputs: the crates' format fixtures, and the traffic between two gossip members.
 #[test]
 #[ignore = "regenerates corpus files"]
-fn write_the_wire_inputs() {
+fn regenerate_wire_inputs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let keep = |target: &str, name: &str, bytes: &[u8]| {
+    let write_input = |target: &str, name: &str, bytes: &[u8]| {
         let directory = root.join("fuzz/corpus").join(target);
         std::fs::create_dir_all(&directory).expect("a directory of the corpus");
         std::fs::write(directory.join(name), bytes).expect("the input is written");
     };
     let (packets, messages) = nomadd_gossip::sample_messages();
     // One of each length: the others differ in numbers only.
-    for (target, spoken) in [("gossip_packet", packets), ("gossip_message", messages)] {
+    for (target, samples) in [("gossip_packet", packets), ("gossip_message", messages)] {
         let lengths: std::collections::BTreeMap<usize, Vec<u8>> =
-            spoken.into_iter().map(|bytes| (bytes.len(), bytes)).collect();
+            samples.into_iter().map(|bytes| (bytes.len(), bytes)).collect();
         for (length, bytes) in lengths {
-            keep(target, &format!("of-{length}"), &bytes);
+            write_input(target, &format!("of-{length}"), &bytes);
         }
     }
-    let first = |room: &str, name: &str| {
-        let kept = std::fs::read(root.join("daemon").join(room).join("tests/kept/0.1").join(name)).expect("a sample");
-        let length = u32::from_le_bytes(kept[..4].try_into().expect("a length")) as usize;
-        kept[4..4 + length].to_vec()
+    let first_sample = |crate_name: &str, name: &str| {
+        let golden_file =
+            std::fs::read(root.join("daemon").join(crate_name).join("tests/golden/0.1").join(name)).expect("a sample");
+        let length = u32::from_le_bytes(golden_file[..4].try_into().expect("a length")) as usize;
+        golden_file[4..4 + length].to_vec()
     };
     for name in ["append", "vote", "snapshot-piece", "words", "replies"] {
-        keep("raft_message", name, &first("raft", name));
+        write_input("raft_message", name, &first_sample("raft", name));
     }
     let frames = [
         "NodeRegisterRequest",
@@ -144,21 +145,27 @@ fn write_the_wire_inputs() {
         "ServerHelloResponse",
     ];
     for (kind, name) in frames.into_iter().enumerate() {
-        keep("rpc_frame", name, &[&[kind as u8], first("rpc", name).as_slice()].concat());
+        write_input("rpc_frame", name, &[&[kind as u8], first_sample("rpc", name).as_slice()].concat());
     }
-    keep("rpc_frame", "PlanSubmitRequest", &[&[9], first("rpc", "PlanSubmitRequest").as_slice()].concat());
-    keep("rpc_frame", "NodeOrder", &[&[11], first("rpc", "NodeOrder").as_slice()].concat());
+    write_input(
+        "rpc_frame",
+        "PlanSubmitRequest",
+        &[&[9], first_sample("rpc", "PlanSubmitRequest").as_slice()].concat(),
+    );
+    write_input("rpc_frame", "NodeOrder", &[&[11], first_sample("rpc", "NodeOrder").as_slice()].concat());
 }
 
 #[test]
-fn the_stored_inputs_are_still_readable() {
+fn committed_stored_data_inputs_are_readable() {
     let read = |target: &str, name: &str| {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target).join(name);
         std::fs::read(path).expect("a committed input")
     };
     let segment = nomadd_raft::check_segment(&read("log_segment", "whole")).expect("a valid segment");
-    assert_eq!((segment.entries, segment.commands, segment.torn), (4, 4, 0));
-    assert!(nomadd_raft::check_segment(&read("log_segment", "torn")).expect("a torn tail is not corruption").torn > 0);
+    assert_eq!((segment.entries, segment.commands, segment.torn_bytes), (4, 4, 0));
+    assert!(
+        nomadd_raft::check_segment(&read("log_segment", "torn")).expect("a torn tail is not corruption").torn_bytes > 0
+    );
     for (name, _) in commands() {
         Command::decode(&read("command", name)).expect("a command of an earlier build");
     }

@@ -5,66 +5,67 @@ use std::collections::BTreeMap;
 
 use nomadd_http::route::{Access, AnyOf, Object, ROUTES, Route};
 use nomadd_tests::Agent;
-use nomadd_tests::acl::{ENABLED, Token};
+use nomadd_tests::acl::{ACL_ENABLED, Token};
 use serde_json::{Value, json};
 
-use super::{owner_of, run_in};
+use super::{owner_policy, run_in_namespace};
 
 /// The minimal policy that satisfies a rule; `None` where only a management token does. A new kind of rule must be
 /// added here.
-fn least_policy(route: &Route, rule: Access) -> Option<String> {
-    let level = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
-    let named = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
-    let namespace = |capabilities: AnyOf| named("namespace \"hidden\"", json!([capabilities[0]]));
+fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
+    let policy_block =
+        |block: &str, policy_block: &dyn std::fmt::Display| format!("{block} {{ policy = \"{policy_block}\" }}\n");
+    let capability_block = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
+    let namespace = |capabilities: AnyOf| capability_block("namespace \"hidden\"", json!([capabilities[0]]));
     let policy = match rule {
         Access::Management => return None,
         // A token may read only its own policies and roles, and this test requests others.
         Access::PerItem if route.pattern.starts_with("/v1/acl/") => return None,
-        Access::PerItem => owner_of("hidden") + &level("node_pool \"*\"", &"write"),
-        Access::Public => level("quota", &"read"),
-        Access::Namespace(needed) | Access::List(needed) | Access::InBody(needed) | Access::Of(_, needed) => {
+        Access::PerItem => owner_policy("hidden") + &policy_block("node_pool \"*\"", &"write"),
+        Access::Public => policy_block("quota", &"read"),
+        Access::Namespace(needed) | Access::List(needed) | Access::InBody(needed) | Access::OnObject(_, needed) => {
             namespace(needed)
         }
-        Access::Services | Access::NamedNamespace => named("namespace \"hidden\"", json!(["read-job"])),
-        Access::AllocationData => named("namespace \"hidden\"", json!(["read-fs"])),
-        Access::Exec => named("namespace \"hidden\"", json!(["alloc-exec", "alloc-node-exec"])),
+        Access::Services | Access::NamedNamespace => capability_block("namespace \"hidden\"", json!(["read-job"])),
+        Access::AllocationData => capability_block("namespace \"hidden\"", json!(["read-fs"])),
+        Access::Exec => capability_block("namespace \"hidden\"", json!(["alloc-exec", "alloc-node-exec"])),
         Access::Variables => {
             format!(
                 "namespace \"hidden\" {{\n variables {{\n {} }}\n}}\n",
-                named("path \"hidden-job\"", json!(["read", "write", "destroy"]))
+                capability_block("path \"hidden-job\"", json!(["read", "write", "destroy"]))
             )
         }
-        Access::Kv => level("kv \"*\"", &"write"),
-        Access::Node(needed) | Access::NodeOrSelf(needed) => level("node", &needed),
-        Access::NodePool(needed) => named("node_pool \"hidden\"", json!([needed])),
-        Access::Agent(needed) => level("agent", &needed),
-        Access::Operator(needed) => level("operator", &needed),
-        Access::OperatorMay(needed) => named("operator", json!([needed])),
-        Access::Plugin(needed) => level("plugin", &needed),
+        Access::Kv => policy_block("kv \"*\"", &"write"),
+        Access::Node(needed) | Access::NodeOrSelf(needed) => policy_block("node", &needed),
+        Access::NodePool(needed) => capability_block("node_pool \"hidden\"", json!([needed])),
+        Access::Agent(needed) => policy_block("agent", &needed),
+        Access::Operator(needed) => policy_block("operator", &needed),
+        Access::OperatorAllows(needed) => capability_block("operator", json!([needed])),
+        Access::Plugin(needed) => policy_block("plugin", &needed),
     };
     // Nomad requires these in addition to the route's own rule.
-    let more = match route.pattern {
-        pattern if pattern.starts_with("/v1/volume") => level("plugin", &"read"),
-        "/v1/node/pool/{}/nodes" => level("node", &"read"),
+    let extra = match route.pattern {
+        pattern if pattern.starts_with("/v1/volume") => policy_block("plugin", &"read"),
+        "/v1/node/pool/{}/nodes" => policy_block("node", &"read"),
         _ => String::new(),
     };
-    Some(policy + &more)
+    Some(policy + &extra)
 }
 
-struct Walk {
+struct RouteFixture {
     agent: Agent,
     allocation: Value,
     scaling_policy: Value,
 }
 
-impl Walk {
+impl RouteFixture {
     /// The status and text of a request about the objects of the namespace `hidden`. The text of a stream is left unread.
     async fn call(&self, token: &Token, method: &str, route: &Route, rule: Access) -> (u16, String) {
         let field = |name: &str| self.allocation[name].as_str().unwrap();
         let name = match rule {
-            Access::Of(Object::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
-            Access::Of(Object::Evaluation, _) => field("EvalID"),
-            Access::Of(Object::Deployment, _) => field("DeploymentID"),
+            Access::OnObject(Object::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
+            Access::OnObject(Object::Evaluation, _) => field("EvalID"),
+            Access::OnObject(Object::Deployment, _) => field("DeploymentID"),
             _ if route.pattern.starts_with("/v1/scaling") => self.scaling_policy.as_str().unwrap(),
             _ => "hidden",
         };
@@ -76,22 +77,22 @@ impl Walk {
         });
         let body = if method == "PUT" { body.to_string() } else { String::new() };
         let mut response = token
-            .open(&self.agent, method, &path, &body)
+            .open_stream(&self.agent, method, &path, &body)
             .await
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"));
-        (response.status, if response.is_chunked { String::new() } else { response.rest().await })
+        (response.status, if response.is_chunked { String::new() } else { response.read_to_end().await })
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capability() {
-    let agent = Agent::start(&["-dev"], ENABLED).await;
+    let agent = Agent::start(&["-dev"], ACL_ENABLED).await;
     let root = Token::bootstrap(&agent).await;
-    let listed = run_in(&agent, &root, "hidden").await;
+    let listed = run_in_namespace(&agent, &root, "hidden").await;
     let allocation = root.get(&agent, &format!("/v1/allocation/{}", listed["ID"].as_str().unwrap())).await;
     let scaling_policy = root.get(&agent, "/v1/scaling/policies?namespace=hidden").await[0]["ID"].take();
-    let outsider = root.create(&agent, "stranger", &[&owner_of("other")]).await;
-    let walk = Walk { agent, allocation, scaling_policy };
+    let outsider = root.create(&agent, "stranger", &[&owner_policy("other")]).await;
+    let fixture = RouteFixture { agent, allocation, scaling_policy };
     let calls = || {
         ROUTES.iter().flat_map(|route| {
             [("GET", route, route.read), ("PUT", route, route.write), ("DELETE", route, route.delete)]
@@ -102,7 +103,7 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
     // All refusals first: the calls that are admitted change the cluster.
     for (method, route, rule) in calls().filter(|(_, _, rule)| *rule != Access::Public) {
         for (caller, token) in [("no token", &Token::default()), ("another namespace's token", &outsider)] {
-            let (status, text) = walk.call(token, method, route, rule).await;
+            let (status, text) = fixture.call(token, method, route, rule).await;
             let is_expected = match rule {
                 _ if status == 403 => text.starts_with("Permission denied: this needs"),
                 Access::PerItem => !text.contains("hidden"),
@@ -119,15 +120,15 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
 
     let mut tokens: BTreeMap<String, Token> = BTreeMap::new();
     for (method, route, rule) in calls() {
-        let token = match least_policy(route, rule) {
+        let token = match minimal_policy(route, rule) {
             None => root.clone(),
             Some(policy) if tokens.contains_key(&policy) => tokens[&policy].clone(),
             Some(policy) => {
-                let token = root.create(&walk.agent, &format!("least{}", tokens.len()), &[&policy]).await;
+                let token = root.create(&fixture.agent, &format!("least{}", tokens.len()), &[&policy]).await;
                 tokens.entry(policy).or_insert(token).clone()
             }
         };
-        let (status, text) = walk.call(&token, method, route, rule).await;
+        let (status, text) = fixture.call(&token, method, route, rule).await;
         if text.starts_with("Permission denied: this needs") {
             failures.push(format!("{method} {} with its capability: {status} {text}", route.pattern));
         }

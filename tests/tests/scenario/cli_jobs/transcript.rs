@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use nomadd_tests::ctl::{Finished, with_input};
+use nomadd_tests::ctl::{CommandOutput, ctl_with_input};
 use nomadd_tests::{Agent, until};
 
 /// The timeout of one command; a monitor would otherwise wait forever.
-const DEADLINE: std::time::Duration = std::time::Duration::from_secs(180);
+const COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
 /// One recorded directory, replayed against an agent.
 pub struct Session<'a> {
@@ -18,7 +18,7 @@ pub struct Session<'a> {
 
 /// One recorded command.
 struct Recording {
-    words: Vec<String>,
+    args: Vec<String>,
     input: String,
     out: String,
     err: String,
@@ -35,7 +35,7 @@ fn normalize(line: &str) -> String {
         let word = part.trim_end_matches(|c: char| !c.is_ascii_alphanumeric() && c != '-');
         let is_age = word.starts_with(|c: char| c.is_ascii_digit()) && word.ends_with(['s', 'm']);
         match word.find("periodic-").or(word.find("dispatch-")) {
-            Some(at) => word[at..].chars().filter(|c| !c.is_ascii_hexdigit()).collect(),
+            Some(start) => word[start..].chars().filter(|c| !c.is_ascii_hexdigit()).collect(),
             None if is_id(word) || is_age => "*".to_owned(),
             None => part.to_owned(),
         }
@@ -48,19 +48,23 @@ fn normalize(line: &str) -> String {
 }
 
 /// The lines that are compared. Of a monitor only the results count, since its progress depends on timing.
-fn outcome(text: &str, keys: &[&str]) -> Vec<String> {
+fn comparable_lines(text: &str, keys: &[&str]) -> Vec<String> {
     let lines: Vec<String> = text.lines().map(normalize).filter(|line| !line.is_empty()).collect();
     let monitor = lines.iter().position(|line| line.starts_with("==> Monitoring")).unwrap_or(lines.len());
-    let is_final = |at: usize| matches!(&*lines[at], "Status = successful" | "Status = failed" | "Status = cancelled");
-    let is_result = |at: usize| {
-        at < monitor || lines[at].contains("finished with") || is_final(at) || is_final(at.saturating_sub(1))
+    let is_final =
+        |index: usize| matches!(&*lines[index], "Status = successful" | "Status = failed" | "Status = cancelled");
+    let is_result = |index: usize| {
+        index < monitor
+            || lines[index].contains("finished with")
+            || is_final(index)
+            || is_final(index.saturating_sub(1))
     };
-    let is_wanted = |line: &String| {
+    let is_compared = |line: &String| {
         !line.contains("Index")
             && !line.contains("-check-index")
             && (keys.is_empty() || keys.iter().any(|key| line.starts_with(key)))
     };
-    (0..lines.len()).filter(|at| is_result(*at)).map(|at| lines[at].clone()).filter(is_wanted).collect()
+    (0..lines.len()).filter(|index| is_result(*index)).map(|index| lines[index].clone()).filter(is_compared).collect()
 }
 
 impl Recording {
@@ -71,7 +75,7 @@ impl Recording {
         let (input, out) = rest.split_once("[stdout]\n").unwrap_or(("", rest));
         let input = input.trim_start_matches("[stdin]\n").trim_end_matches("\n[no newline at end]\n");
         let mut is_quoted = false;
-        let words = command.trim_start_matches("$ nomad ").split(|c| {
+        let args = command.trim_start_matches("$ nomad ").split(|c| {
             is_quoted ^= c == '"';
             c == ' ' && !is_quoted
         });
@@ -84,7 +88,7 @@ impl Recording {
             _ => word.replace('"', ""),
         };
         Self {
-            words: words.map(word).collect(),
+            args: args.map(word).collect(),
             input: input.to_owned(),
             out: out.to_owned(),
             err: err.to_owned(),
@@ -93,7 +97,7 @@ impl Recording {
     }
 
     /// An error must contain the recorded cause; nomadctl may append advice.
-    fn compare(&self, got: &Finished, keys: &[&str]) -> Result<(), String> {
+    fn compare(&self, output: &CommandOutput, keys: &[&str]) -> Result<(), String> {
         let last =
             self.err.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("==> View")).unwrap_or_default();
         // nomadctl omits this wrapper around validation errors.
@@ -102,14 +106,14 @@ impl Recording {
             .fold(last.to_owned(), |line, code| line.replace(&format!("Unexpected response code: {code} ("), ""));
         let cause = normalize(last.trim_start_matches("\t* ").trim_end_matches(')'));
         let has_cause =
-            keys == ["-"] || got.err.lines().any(|line| normalize(line).contains(&cause)) || cause.is_empty();
-        let (expected, actual) = (outcome(&self.out, keys), outcome(&got.out, keys));
-        if got.code == self.code && has_cause && actual == expected {
+            keys == ["-"] || output.stderr.lines().any(|line| normalize(line).contains(&cause)) || cause.is_empty();
+        let (expected, actual) = (comparable_lines(&self.out, keys), comparable_lines(&output.stdout, keys));
+        if output.code == self.code && has_cause && actual == expected {
             return Ok(());
         }
         Err(format!(
-            "{:?}: expected exit code {}, {cause:?} and {expected:#?}\ngot {actual:#?} from {got:?}",
-            self.words, self.code
+            "{:?}: expected exit code {}, {cause:?} and {expected:#?}\ngot {actual:#?} from {output:?}",
+            self.args, self.code
         ))
     }
 }
@@ -119,7 +123,7 @@ impl<'a> Session<'a> {
     pub fn open(name: &str, agent: &'a Agent) -> Option<Self> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/cli").join(name);
         let Ok(files) = directory.join("files").read_dir() else {
-            nomadd_kept::skip("the recorded sessions are missing");
+            nomadd_testkit::skip("the recorded sessions are missing");
             return None;
         };
         for file in files.map(Result::unwrap) {
@@ -135,37 +139,38 @@ impl<'a> Session<'a> {
     }
 
     /// Runs a command with the session's token.
-    pub async fn ctl(&self, words: &[&str], input: &str) -> Finished {
+    pub async fn ctl(&self, args: &[&str], input: &str) -> CommandOutput {
         let token = ["-token", &self.token];
-        let words = [if self.token.is_empty() { &[][..] } else { &token }, words].concat();
+        let args = [if self.token.is_empty() { &[][..] } else { &token }, args].concat();
         let address = self.agent.address();
-        let finished = tokio::time::timeout(DEADLINE, with_input(&address, &words, self.agent.path(), input)).await;
-        finished.unwrap_or_else(|_| panic!("{words:?} did not exit within {DEADLINE:?}"))
+        let finished =
+            tokio::time::timeout(COMMAND_TIMEOUT, ctl_with_input(&address, &args, self.agent.path(), input)).await;
+        finished.unwrap_or_else(|_| panic!("{args:?} did not exit within {COMMAND_TIMEOUT:?}"))
     }
 
-    async fn attempt(&self, recording: &Recording, keys: &[&str]) -> Result<String, String> {
-        let got = self.ctl(&recording.words.iter().map(String::as_str).collect::<Vec<_>>(), &recording.input).await;
-        recording.compare(&got, keys).map(|()| got.out)
+    async fn try_replay(&self, recording: &Recording, keys: &[&str]) -> Result<String, String> {
+        let output = self.ctl(&recording.args.iter().map(String::as_str).collect::<Vec<_>>(), &recording.input).await;
+        recording.compare(&output, keys).map(|()| output.stdout)
     }
 
     /// Runs each recorded command once; its whole output and exit code must match the recording.
-    pub async fn play(&self, numbers: &[u32]) {
+    pub async fn replay(&self, numbers: &[u32]) {
         for number in numbers {
-            self.play_on(*number, "", &[]).await;
+            self.replay_with(*number, "", &[]).await;
         }
     }
 
     /// Runs one command with `id` in place of the recorded ID. Unless `keys` is empty, only lines that start with one
     /// of them are compared; `["-"]` compares only the exit code.
-    pub async fn play_on(&self, number: u32, id: &str, keys: &[&str]) -> String {
-        self.attempt(&self.recording(number, id), keys)
+    pub async fn replay_with(&self, number: u32, id: &str, keys: &[&str]) -> String {
+        self.try_replay(&self.recording(number, id), keys)
             .await
             .unwrap_or_else(|difference| panic!("{number}: {difference}"))
     }
 
-    /// Like `play_on` for a read-only command, which is repeated until the cluster reaches the recorded state.
-    pub async fn play_until_match(&self, number: u32, id: &str, keys: &[&str]) -> String {
+    /// Like `replay_with` for a read-only command, which is repeated until the cluster reaches the recorded state.
+    pub async fn replay_until_match(&self, number: u32, id: &str, keys: &[&str]) -> String {
         let recording = self.recording(number, id);
-        until(&format!("the state of recording {number}"), || self.attempt(&recording, keys)).await
+        until(&format!("the state of recording {number}"), || self.try_replay(&recording, keys)).await
     }
 }

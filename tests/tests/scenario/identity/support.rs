@@ -1,14 +1,14 @@
 //! Job builders and wait helpers shared by the tests of task hooks.
 
-use nomadd_tests::agent::DURABLE;
+use nomadd_tests::agent::DURABLE_CONFIG;
 use nomadd_tests::{Agent, until};
 use serde_json::Value;
 
-pub const IDLE: &str = "while :; do sleep 0.05; done";
+pub const IDLE_SCRIPT: &str = "while :; do sleep 0.05; done";
 
 /// The configuration of an agent that can be restarted, without its ports and directories.
-pub fn durable(client: &str, more: &str) -> String {
-    format!("{DURABLE}{more}").replace("client {\n", &format!("client {{\n{client}\n"))
+pub fn durable_config(client: &str, extra: &str) -> String {
+    format!("{DURABLE_CONFIG}{extra}").replace("client {\n", &format!("client {{\n{client}\n"))
 }
 
 /// A job whose task `t` runs a script and is neither restarted nor rescheduled after a failure.
@@ -21,21 +21,21 @@ pub fn job(name: &str, script: &str, blocks: &str) -> String {
 }
 
 /// A `template` block that renders and applies its change mode without delay.
-pub fn template(destination: &str, data: &str, more: &str) -> String {
+pub fn template(destination: &str, data: &str, extra: &str) -> String {
     format!(
         "template {{\n destination = {destination:?}\n data = {data:?}\n splay = \"0s\"\n \
-         wait {{\n min = \"0s\"\n max = \"0s\"\n }}\n{more}\n}}\n"
+         wait {{\n min = \"0s\"\n max = \"0s\"\n }}\n{extra}\n}}\n"
     )
 }
 
 /// Waits for an event of the task, and returns the allocation.
 pub async fn until_event(agent: &Agent, job: &str, text: &str) -> Value {
-    let has = |one: &Value| one["TaskStates"]["t"]["Events"].to_string().contains(text);
-    agent.allocations_until(job, text, |all| all.iter().any(has)).await.remove(0)
+    let has_event = |allocation: &Value| allocation["TaskStates"]["t"]["Events"].to_string().contains(text);
+    agent.wait_for_allocations(job, text, |allocations| allocations.iter().any(has_event)).await.remove(0)
 }
 
 /// A file in the directory of task `t` on a durable agent, or "".
-pub fn read(agent: &Agent, allocation: &Value, path: &str) -> String {
+pub fn read_task_file(agent: &Agent, allocation: &Value, path: &str) -> String {
     let directory = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap());
     std::fs::read_to_string(directory.join("t").join(path)).unwrap_or_default()
 }
@@ -43,7 +43,9 @@ pub fn read(agent: &Agent, allocation: &Value, path: &str) -> String {
 /// Waits until a file in the directory of task `t` meets a condition, and returns its content.
 pub async fn until_file(agent: &Agent, allocation: &Value, path: &str, accept: impl Fn(&str) -> bool) -> String {
     until(path, || async {
-        Some(read(agent, allocation, path)).filter(|text| accept(text)).ok_or(read(agent, allocation, path))
+        Some(read_task_file(agent, allocation, path))
+            .filter(|text| accept(text))
+            .ok_or(read_task_file(agent, allocation, path))
     })
     .await
 }

@@ -44,7 +44,7 @@ impl Vault {
     }
 
     /// The `vault` block of an agent.
-    pub fn block(&self) -> String {
+    pub fn agent_config(&self) -> String {
         format!("vault {{\n enabled = true\n address = {:?}\n create_from_role = \"tasks\"\n}}\n", self.address)
     }
 
@@ -59,7 +59,7 @@ impl Vault {
     }
 
     /// Lets the tasks of an agent log in as the role `tasks`, whose tokens live for `ttl` between renewals.
-    pub async fn trust(&self, agent: &Agent, ttl: &str) {
+    pub async fn trust_agent(&self, agent: &Agent, ttl: &str) {
         let has_key = || async {
             Some(agent.get("/.well-known/jwks.json").await).filter(|set| set["keys"][0].is_object()).ok_or("none")
         };
@@ -67,7 +67,7 @@ impl Vault {
         self.trust_keys(json!({"jwks_url": format!("{}/.well-known/jwks.json", agent.address())}), ttl).await;
     }
 
-    /// Like `trust`, with an explicit configuration of the JWT auth method.
+    /// Like `trust_agent`, with an explicit configuration of the JWT auth method.
     pub async fn trust_keys(&self, configuration: Value, ttl: &str) {
         self.put("sys/auth/jwt-nomad", json!({"type": "jwt"})).await;
         self.put("auth/jwt-nomad/config", configuration).await;

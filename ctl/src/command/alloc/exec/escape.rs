@@ -10,7 +10,7 @@ impl Escape {
     pub fn parse(text: &str) -> Option<Option<Self>> {
         match text.as_bytes() {
             b"none" | b"" => Some(None),
-            [one] => Some(Some(Self(*one))),
+            [byte] => Some(Some(Self(*byte))),
             _ => None,
         }
     }
@@ -31,9 +31,9 @@ pub struct EscapeScanner(Position);
 
 impl EscapeScanner {
     /// Returns the bytes to forward, and whether the escape sequence was typed.
-    pub fn scan(&mut self, escape: Escape, typed: Vec<u8>) -> (Vec<u8>, bool) {
-        let mut forwarded = Vec::with_capacity(typed.len() + 1);
-        for byte in typed {
+    pub fn scan(&mut self, escape: Escape, input: Vec<u8>) -> (Vec<u8>, bool) {
+        let mut forwarded = Vec::with_capacity(input.len() + 1);
+        for byte in input {
             match self.0 {
                 Position::LineStart if byte == escape.0 => {
                     // Hold the character back until the next byte decides its meaning.
@@ -58,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_escape_counts_only_at_the_beginning_of_a_line() {
-        for (typed, forwarded, escaped) in [
+    fn escape_is_recognized_only_at_line_start() {
+        for (input, forwarded, escaped) in [
             (vec!["~."], "", true),
             (vec!["~", "."], "", true),
             (vec!["ls\r~."], "ls\r", true),
@@ -69,13 +69,13 @@ mod tests {
             (vec!["cd ~\r"], "cd ~\r", false),
         ] {
             let mut scanner = EscapeScanner::default();
-            let (mut passed, mut ended) = (Vec::new(), false);
-            for chunk in &typed {
+            let (mut output, mut saw_escape) = (Vec::new(), false);
+            for chunk in &input {
                 let (bytes, escaped) = scanner.scan(Escape(b'~'), chunk.as_bytes().to_vec());
-                passed.extend(bytes);
-                ended |= escaped;
+                output.extend(bytes);
+                saw_escape |= escaped;
             }
-            assert_eq!((String::from_utf8(passed).unwrap().as_str(), ended), (forwarded, escaped), "{typed:?}");
+            assert_eq!((String::from_utf8(output).unwrap().as_str(), saw_escape), (forwarded, escaped), "{input:?}");
         }
         assert_eq!(Escape::parse("none"), Some(None));
         assert_eq!(Escape::parse("ab"), None);

@@ -11,18 +11,18 @@ pub struct RawMode(Termios);
 impl RawMode {
     /// Puts standard input into raw mode. Returns `None` if that fails.
     pub fn enter() -> Option<Self> {
-        let before = tcgetattr(stdin()).ok()?;
-        let mut raw = before.clone();
+        let original = tcgetattr(stdin()).ok()?;
+        let mut raw = original.clone();
         raw.make_raw();
         tcsetattr(stdin(), OptionalActions::Now, &raw).ok()?;
-        Some(Self(before))
+        Some(Self(original))
     }
 }
 
 impl Drop for RawMode {
     fn drop(&mut self) {
         // A destructor cannot report a failure.
-        let _failed = tcsetattr(stdin(), OptionalActions::Now, &self.0);
+        let _best_effort = tcsetattr(stdin(), OptionalActions::Now, &self.0);
     }
 }
 

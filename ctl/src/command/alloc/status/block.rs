@@ -5,22 +5,22 @@ use serde_json::Value;
 
 use super::AllocationView;
 use crate::context::Context;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength};
 
 /// Formats the IDs, names and statuses.
-pub fn summary(view: &AllocationView, verbose: bool, now: Time) -> String {
+pub fn format_summary(view: &AllocationView, verbose: bool, now: Time) -> String {
     let allocation = &view.allocation;
-    let length = IdLength::of(verbose);
+    let id_length = IdLength::from_verbose(verbose);
     let format_time = |nanoseconds: i64| match verbose {
-        true => text::local(Time(nanoseconds)),
-        false => text::ago(Time(nanoseconds), now),
+        true => text::local_time(Time(nanoseconds)),
+        false => text::relative_time(Time(nanoseconds), now),
     };
-    let mut block = Block::new()
+    let mut block = KeyValueBlock::new()
         .with("ID", allocation.id)
-        .with("Eval ID", length.id(allocation.eval_id))
+        .with("Eval ID", id_length.format(allocation.eval_id))
         .with("Name", &allocation.name)
-        .with("Node ID", length.id(allocation.node_id))
+        .with("Node ID", id_length.format(allocation.node_id))
         .with("Node Name", &allocation.node_name)
         .with("Job ID", &allocation.job_id)
         .with("Job Version", allocation.job_version)
@@ -37,42 +37,42 @@ pub fn summary(view: &AllocationView, verbose: bool, now: Time) -> String {
             Some(false) => "unhealthy",
             None => "unset",
         };
-        block.put("Deployment ID", length.id(allocation.deployment_id));
-        block.put("Deployment Health", health);
+        block.add("Deployment ID", id_length.format(allocation.deployment_id));
+        block.add("Deployment Health", health);
         if status.is_some_and(|status| status.canary) {
-            block.put("Canary", "true");
+            block.add("Canary", "true");
         }
     }
     if allocation.next_allocation.is_some() {
-        block.put("Replacement Alloc ID", length.id(allocation.next_allocation));
+        block.add("Replacement Alloc ID", id_length.format(allocation.next_allocation));
     }
     if allocation.preempted_by_allocation.is_some() {
-        block.put("Preempted By", length.id(allocation.preempted_by_allocation));
+        block.add("Preempted By", id_length.format(allocation.preempted_by_allocation));
     }
-    let waiting = view.followup.as_ref().filter(|evaluation| {
+    let pending_followup = view.followup_eval.as_ref().filter(|evaluation| {
         evaluation.status == EvaluationStatus::Pending && evaluation.wait_until != Time::default()
     });
-    if let Some(evaluation) = waiting.filter(|_| allocation.next_allocation.is_none()) {
-        block.put("Reschedule Eligibility", text::ago(evaluation.wait_until, now));
+    if let Some(evaluation) = pending_followup.filter(|_| allocation.next_allocation.is_none()) {
+        block.add("Reschedule Eligibility", text::relative_time(evaluation.wait_until, now));
     }
     if let Some(metrics) = allocation.metrics.as_ref().filter(|_| verbose) {
-        block.put("Evaluated Nodes", metrics.nodes_evaluated);
-        block.put("Filtered Nodes", metrics.nodes_filtered);
-        block.put("Exhausted Nodes", metrics.nodes_exhausted);
-        block.put("Allocation Time", metrics.allocation_time);
-        block.put("Failures", metrics.coalesced_failures);
+        block.add("Evaluated Nodes", metrics.nodes_evaluated);
+        block.add("Filtered Nodes", metrics.nodes_filtered);
+        block.add("Exhausted Nodes", metrics.nodes_exhausted);
+        block.add("Allocation Time", metrics.allocation_time);
+        block.add("Failures", metrics.coalesced_failures);
     }
-    block.text()
+    block.render()
 }
 
 /// Formats the short form: a brief header and the last event of each task.
-pub fn short(view: &AllocationView, verbose: bool, context: &Context, now: Time) -> String {
+pub fn format_short(view: &AllocationView, verbose: bool, context: &Context, now: Time) -> String {
     let allocation = &view.allocation;
     let format_time = |nanoseconds: i64| match verbose {
-        true => text::local(Time(nanoseconds)),
-        false => text::ago(Time(nanoseconds), now),
+        true => text::local_time(Time(nanoseconds)),
+        false => text::relative_time(Time(nanoseconds), now),
     };
-    let block = Block::new()
+    let block = KeyValueBlock::new()
         .with("ID", allocation.id)
         .with("Name", &allocation.name)
         .with("Created", format_time(allocation.create_time))
@@ -81,14 +81,14 @@ pub fn short(view: &AllocationView, verbose: bool, context: &Context, now: Time)
     for name in ordered_tasks(view) {
         let Some(state) = allocation.task_states.get(name.as_str()) else { continue };
         let (kind, time) = match state.events.last() {
-            Some(event) => (event.kind.to_string(), text::local(event.time)),
+            Some(event) => (event.kind.to_string(), text::local_time(event.time)),
             None => ("<none>".to_owned(), "N/A".to_owned()),
         };
-        let lifecycle = lifecycle(view, &name);
+        let lifecycle = lifecycle_hook(view, &name);
         let lifecycle = if lifecycle.is_empty() { "main".to_owned() } else { lifecycle };
-        table.row([name.clone(), state.state.to_string(), kind, time, lifecycle]);
+        table.add_row([name.clone(), state.state.to_string(), kind, time, lifecycle]);
     }
-    format!("{}\n\n{}\n{}", block.text(), context.bold("Tasks"), table.text())
+    format!("{}\n\n{}\n{}", block.render(), context.bold("Tasks"), table.render())
 }
 
 /// Returns the tasks that have a state, sorted by lifecycle hook and name, with main tasks last.
@@ -98,7 +98,7 @@ pub fn ordered_tasks(view: &AllocationView) -> Vec<String> {
         .task_states
         .keys()
         .map(|name| {
-            let hook = lifecycle(view, name);
+            let hook = lifecycle_hook(view, name);
             (hook.is_empty(), hook, name.to_string())
         })
         .collect();
@@ -107,7 +107,7 @@ pub fn ordered_tasks(view: &AllocationView) -> Vec<String> {
 }
 
 /// Returns a task's lifecycle hook, such as `prestart sidecar`, or "" for a main task.
-pub fn lifecycle(view: &AllocationView, task: &str) -> String {
+pub fn lifecycle_hook(view: &AllocationView, task: &str) -> String {
     let groups = view.job["TaskGroups"].as_array().map(Vec::as_slice).unwrap_or_default();
     let group = groups.iter().find(|group| group["Name"] == view.allocation.task_group.as_str());
     let tasks = group.and_then(|group| group["Tasks"].as_array()).map(Vec::as_slice).unwrap_or_default();

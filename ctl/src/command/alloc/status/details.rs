@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{AllocationView, block};
 use crate::context::Context;
 use crate::show::placement;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text;
 
 /// Display options.
@@ -26,22 +26,22 @@ pub struct Options {
 const MEGABYTE: i64 = 1 << 20;
 
 /// Formats all sections, separated by empty lines.
-pub fn text(view: &AllocationView, options: Options, context: &Context, now: Time) -> String {
-    let mut parts = vec![block::summary(view, options.verbose, now)];
-    parts.extend(addresses(view, context));
-    parts.extend(checks(view, context));
+pub fn format_details(view: &AllocationView, options: Options, context: &Context, now: Time) -> String {
+    let mut parts = vec![block::format_summary(view, options.verbose, now)];
+    parts.extend(format_addresses(view, context));
+    parts.extend(format_checks(view, context));
     for name in block::ordered_tasks(view) {
         if let Some(state) = view.allocation.task_states.get(name.as_str()) {
-            parts.extend(task(view, &name, state, options, context));
+            parts.extend(format_task(view, &name, state, options, context));
         }
     }
     if let Some(metrics) = view.allocation.metrics.as_ref().filter(|_| options.verbose) {
-        parts.push(format!("{}\n{}", context.bold("Placement Metrics"), scores(metrics)));
+        parts.push(format!("{}\n{}", context.bold("Placement Metrics"), format_scores(metrics)));
     }
     parts.join("\n\n")
 }
 
-fn addresses(view: &AllocationView, context: &Context) -> Option<String> {
+fn format_addresses(view: &AllocationView, context: &Context) -> Option<String> {
     let shared = &view.allocation.allocated_resources.shared;
     let network = shared.networks.first();
     let mut table = Table::new(&["Label", "Dynamic", "Address"]);
@@ -50,7 +50,7 @@ fn addresses(view: &AllocationView, context: &Context) -> Option<String> {
         let is_static = network.is_some_and(|network| network.reserved_ports.iter().any(|port| port.label == label));
         let to = if to > 0 { format!(" -> {to}") } else { String::new() };
         let dynamic = if is_static { "no" } else { "yes" };
-        table.row([format!("*{label}"), dynamic.to_owned(), format!("{ip}:{value}{to}")]);
+        table.add_row([format!("*{label}"), dynamic.to_owned(), format!("{ip}:{value}{to}")]);
     };
     for port in &shared.ports {
         add(&port.label, &port.host_ip, port.value, port.to);
@@ -65,48 +65,54 @@ fn addresses(view: &AllocationView, context: &Context) -> Option<String> {
         "" | "host" => "Allocation Addresses:".to_owned(),
         mode => format!("Allocation Addresses (mode = {mode:?}):"),
     };
-    (!table.is_empty()).then(|| format!("{}\n{}", context.bold(&title), table.text()))
+    (!table.is_empty()).then(|| format!("{}\n{}", context.bold(&title), table.render()))
 }
 
-fn checks(view: &AllocationView, context: &Context) -> Option<String> {
+fn format_checks(view: &AllocationView, context: &Context) -> Option<String> {
     let mut table = Table::new(&["Service", "Task", "Name", "Mode", "Status"]);
-    for check in view.checks.values() {
+    for check in view.check_results.values() {
         let task = if check.task.is_empty() { "(group)" } else { &check.task };
-        table.row([&check.service, task, &check.check, &check.mode, &check.status]);
+        table.add_row([&check.service, task, &check.check, &check.mode, &check.status]);
     }
-    (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.text()))
+    (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.render()))
 }
 
 /// Formats the sections for one task.
-fn task(view: &AllocationView, name: &str, state: &TaskState, options: Options, context: &Context) -> Vec<String> {
-    let hook = block::lifecycle(view, name);
+fn format_task(
+    view: &AllocationView,
+    name: &str,
+    state: &TaskState,
+    options: Options,
+    context: &Context,
+) -> Vec<String> {
+    let hook = block::lifecycle_hook(view, name);
     let hook = if hook.is_empty() { hook } else { format!(" ({hook})") };
     let title = context.bold(&format!("Task {name:?}{hook} is \"{}\"", state.state));
-    let usage = view.usage.as_ref().and_then(|usage| usage.tasks.get(name)?.resource_usage.as_ref());
-    let mut parts = vec![format!("{title}\nTask Resources:\n{}", resources(view, name, usage))];
+    let usage = view.resource_usage.as_ref().and_then(|usage| usage.tasks.get(name)?.resource_usage.as_ref());
+    let mut parts = vec![format!("{title}\nTask Resources:\n{}", format_resources(view, name, usage))];
     if let Some(usage) = usage.filter(|_| options.stats) {
-        parts.extend(memory(usage).map(|table| format!("Memory Stats\n{table}")));
-        parts.extend(cpu(usage).map(|table| format!("CPU Stats\n{table}")));
+        parts.extend(format_memory_stats(usage).map(|table| format!("Memory Stats\n{table}")));
+        parts.extend(format_cpu_stats(usage).map(|table| format!("CPU Stats\n{table}")));
     }
-    parts.extend(volumes(view, name));
-    let times = Block::new()
-        .with("Started At", text::utc(state.started_at))
-        .with("Finished At", text::utc(state.finished_at))
+    parts.extend(format_volumes(view, name));
+    let times = KeyValueBlock::new()
+        .with("Started At", text::utc_time(state.started_at))
+        .with("Finished At", text::utc_time(state.finished_at))
         .with("Total Restarts", state.restarts)
-        .with("Last Restart", text::utc(state.last_restart));
-    parts.push(format!("Task Events:\n{}", times.text()));
+        .with("Last Restart", text::utc_time(state.last_restart));
+    parts.push(format!("Task Events:\n{}", times.render()));
     let mut events = Table::new(&["Time", "Type", "Description"]);
     for event in state.events.iter().rev() {
         let message = event.display_message();
         let message = if message.is_empty() { "<none>".to_owned() } else { message };
-        events.row([text::local(event.time), event.kind.to_string(), message]);
+        events.add_row([text::local_time(event.time), event.kind.to_string(), message]);
     }
-    parts.push(format!("Recent Events:\n{}", events.text()));
+    parts.push(format!("Recent Events:\n{}", events.render()));
     parts
 }
 
 /// The tables of the host volumes and the CSI volumes that a task mounts.
-fn volumes(view: &AllocationView, task: &str) -> Vec<String> {
+fn format_volumes(view: &AllocationView, task: &str) -> Vec<String> {
     fn find_by_name<'a>(list: &'a Value, name: &str) -> &'a Value {
         list.as_array().and_then(|items| items.iter().find(|item| item["Name"] == name)).unwrap_or(&Value::Null)
     }
@@ -118,40 +124,45 @@ fn volumes(view: &AllocationView, task: &str) -> Vec<String> {
         let Ok(request) = VolumeRequest::deserialize(&group["Volumes"][name]) else { continue };
         let read_only = (request.read_only || mount["ReadOnly"] == true).to_string();
         match request.is_csi() {
-            true => csi.row([request.source_for(index.unwrap_or_default()), read_only]),
-            false => host.row([name.to_owned(), read_only]),
+            true => csi.add_row([request.source_for(index.unwrap_or_default()), read_only]),
+            false => host.add_row([name.to_owned(), read_only]),
         }
     }
     let tables = [("Host Volumes", host), ("CSI Volumes", csi)].into_iter().filter(|(_, table)| !table.is_empty());
-    tables.map(|(title, table)| format!("{title}:\n{}", table.text())).collect()
+    tables.map(|(title, table)| format!("{title}:\n{}", table.render())).collect()
 }
 
 /// Formats a task's resources as `usage/limit`.
-fn resources(view: &AllocationView, name: &str, usage: Option<&ResourceUsage>) -> String {
+fn format_resources(view: &AllocationView, name: &str, usage: Option<&ResourceUsage>) -> String {
     let allocated = &view.allocation.allocated_resources;
     let mut table = Table::new(&["CPU", "Memory", "Disk", "Addresses"]);
-    let Some(task) = allocated.tasks.get(name) else { return table.text() };
-    let size = |megabytes: i64| text::bytes(u64::try_from(megabytes.saturating_mul(MEGABYTE)).unwrap_or_default());
+    let Some(task) = allocated.tasks.get(name) else { return table.render() };
+    let size = |megabytes: i64| text::byte_size(u64::try_from(megabytes.saturating_mul(MEGABYTE)).unwrap_or_default());
     let mut cpu = task.cpu.cpu_shares.to_string();
     let mut memory = size(task.memory.memory_mb);
     if let Some(stats) = usage.and_then(|usage| usage.cpu_stats.as_ref()) {
         cpu = format!("{}/{cpu}", stats.total_ticks.floor());
     }
     if let Some(stats) = usage.and_then(|usage| usage.memory_stats.as_ref()) {
-        memory = format!("{}/{memory}", text::bytes(resident_memory(stats)));
+        memory = format!("{}/{memory}", text::byte_size(resident_memory(stats)));
     }
-    table.row([format!("{cpu} MHz"), memory, size(allocated.shared.disk_mb), task_addresses(task).unwrap_or_default()]);
+    table.add_row([
+        format!("{cpu} MHz"),
+        memory,
+        size(allocated.shared.disk_mb),
+        format_task_addresses(task).unwrap_or_default(),
+    ]);
     match task.memory.memory_max_mb {
         0 => {}
         max if max == task.memory.memory_mb => {}
-        -1 => table.row(["", "Max: no limit", "", ""]),
-        max => table.row(["", &format!("Max: {}", size(max)), "", ""]),
+        -1 => table.add_row(["", "Max: no limit", "", ""]),
+        max => table.add_row(["", &format!("Max: {}", size(max)), "", ""]),
     }
-    table.text()
+    table.render()
 }
 
 /// Formats the addresses of the deprecated task-level network.
-fn task_addresses(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
+fn format_task_addresses(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
     let network = task.networks.first()?;
     let ports = network.dynamic_ports.iter().chain(&network.reserved_ports);
     let texts: Vec<String> = ports.map(|port| format!("{}: {}:{}", port.label, network.ip, port.value)).collect();
@@ -166,7 +177,7 @@ pub fn resident_memory(stats: &MemoryStats) -> u64 {
     }
 }
 
-fn memory(usage: &ResourceUsage) -> Option<String> {
+fn format_memory_stats(usage: &ResourceUsage) -> Option<String> {
     let stats = usage.memory_stats.as_ref()?;
     let measured: BTreeSet<&str> = stats.measured.iter().map(String::as_str).collect();
     let cells = measured.iter().filter_map(|name| {
@@ -181,12 +192,12 @@ fn memory(usage: &ResourceUsage) -> Option<String> {
             "Usage" => stats.usage,
             _ => return None,
         };
-        Some(((*name).to_owned(), text::bytes(value)))
+        Some(((*name).to_owned(), text::byte_size(value)))
     });
-    row(cells)
+    single_row_table(cells)
 }
 
-fn cpu(usage: &ResourceUsage) -> Option<String> {
+fn format_cpu_stats(usage: &ResourceUsage) -> Option<String> {
     let stats = usage.cpu_stats.as_ref()?;
     let measured: BTreeSet<&str> = stats.measured.iter().map(String::as_str).collect();
     let percent = |value: f64| format!("{value:.2}%");
@@ -201,19 +212,19 @@ fn cpu(usage: &ResourceUsage) -> Option<String> {
         };
         Some(((*name).to_owned(), value))
     });
-    row(cells)
+    single_row_table(cells)
 }
 
 /// A table of one row, with its header.
-fn row(cells: impl Iterator<Item = (String, String)>) -> Option<String> {
+fn single_row_table(cells: impl Iterator<Item = (String, String)>) -> Option<String> {
     let (header, values): (Vec<String>, Vec<String>) = cells.unzip();
     let mut table = Table::new(&header);
-    table.row(values);
-    (!header.is_empty()).then(|| table.text())
+    table.add_row(values);
+    (!header.is_empty()).then(|| table.render())
 }
 
 /// Formats the placement metrics: the evaluated nodes and their scores.
-fn scores(metrics: &AllocationMetric) -> String {
+fn format_scores(metrics: &AllocationMetric) -> String {
     let mut parts = placement::reasons(metrics, "  ");
     parts.retain(|line| !line.contains("No nodes were eligible"));
     let names: BTreeSet<&str> =
@@ -225,17 +236,19 @@ fn scores(metrics: &AllocationMetric) -> String {
         let mut table = Table::new(&header);
         for node in &metrics.score_meta_data {
             let mut row = vec![node.node_id.to_string()];
-            row.extend(names.iter().map(|name| three_digits(node.scores.get(*name).copied().unwrap_or_default())));
-            row.push(three_digits(node.norm_score));
-            table.row(row);
+            row.extend(
+                names.iter().map(|name| three_significant_digits(node.scores.get(*name).copied().unwrap_or_default())),
+            );
+            row.push(three_significant_digits(node.norm_score));
+            table.add_row(row);
         }
-        parts.push(table.text());
+        parts.push(table.render());
     }
     parts.join("\n")
 }
 
 /// Three significant digits, as `%.3g` writes them.
-fn three_digits(value: f64) -> String {
+fn three_significant_digits(value: f64) -> String {
     if value == 0.0 || !value.is_finite() {
         return if value == 0.0 { "0".to_owned() } else { value.to_string() };
     }

@@ -7,9 +7,12 @@ use super::*;
 const NOW: i64 = 1_795_229_692_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 
-fn plain_context() -> Context {
-    Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
-        .unwrap()
+fn no_color_context() -> Context {
+    Context::new(
+        &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+        crate::context::AgentAccess::Required,
+    )
+    .unwrap()
 }
 
 #[test]
@@ -24,7 +27,7 @@ fn a_blocked_evaluation_shows_its_placement_failures() {
                 "ConstraintFiltered": {"${attr.kernel.name} = windows": 1}}},
         }))
         .unwrap(),
-        related: vec![
+        related_evals: vec![
             serde_json::from_value(json!({"ID": "abba2f5c-0000-0000-0000-000000000000", "Priority": 50,
                 "TriggeredBy": "job-register", "Status": "complete"}))
             .unwrap(),
@@ -54,11 +57,11 @@ abba2f5c  50        job-register  <none>   complete  <none>
 Failed Placements
 Task Group \"g\" (failed to place 1 allocation):
   * Constraint \"${attr.kernel.name} = windows\": 1 nodes excluded by filter";
-    assert_eq!(text(&view, false, &plain_context(), Time(NOW)), expected);
+    assert_eq!(format_status(&view, false, &no_color_context(), Time(NOW)), expected);
 }
 
 #[test]
-fn a_complete_evaluation_shows_its_plan_and_what_it_placed() {
+fn complete_evaluation_shows_plan_annotations_and_placed_allocations() {
     let view = EvaluationView {
         evaluation: serde_json::from_value(json!({
             "ID": "07947b5b-d8a8-7d5e-c0e0-f04f828ad803", "Status": "complete",
@@ -81,9 +84,9 @@ app         0       2      0     1        0
 Placed Allocations
 ID        Node ID   Task Group  Version  Desired  Status    Created  Modified
 6c95ec2e  cffa1cd8  app         1        stop     complete  55s ago  39s ago";
-    let output = text(&view, false, &plain_context(), Time(NOW));
+    let output = format_status(&view, false, &no_color_context(), Time(NOW));
     assert!(output.ends_with(expected), "{output}");
-    let verbose = text(&view, true, &plain_context(), Time(NOW));
+    let verbose = format_status(&view, true, &no_color_context(), Time(NOW));
     assert!(
         verbose.contains("Migrate  Canary  Preemptions  Reschedule Now  Reschedule Later  Disconnect  Reconnect\n")
     );

@@ -73,12 +73,12 @@ impl Workload {
 }
 
 /// Builds the file, omitting comments in the short form.
-struct Text {
+struct JobFileWriter {
     out: String,
     short: bool,
 }
 
-impl Text {
+impl JobFileWriter {
     fn line(&mut self, indent: usize, text: &str) {
         for line in text.lines() {
             let _ = writeln!(self.out, "{}{line}", " ".repeat(indent));
@@ -104,68 +104,68 @@ impl Text {
 }
 
 /// Returns the text of the job file.
-pub fn job(workload: Workload, short: bool) -> String {
-    let mut text = Text { out: String::new(), short };
+pub fn job_file(workload: Workload, short: bool) -> String {
+    let mut writer = JobFileWriter { out: String::new(), short };
     let (group, task, port) = workload.names();
-    text.comment(
+    writer.comment(
         0,
         "A job describes a workload. Edit this file, preview the change with\n\"nomadctl job plan\" and apply it \
          with \"nomadctl job run\".",
     );
-    text.line(0, "job \"example\" {");
-    text.comment(
+    writer.line(0, "job \"example\" {");
+    writer.comment(
         2,
         "\"service\" runs until it is stopped, \"batch\" until its tasks exit, \"system\"\nonce on every node.",
     );
-    text.long_form_line(2, "type = \"service\"");
-    text.comment(2, "The datacenters in which the job may run; \"*\" matches all.");
-    text.long_form_line(2, "datacenters = [\"*\"]");
-    text.comment(
+    writer.long_form_line(2, "type = \"service\"");
+    writer.comment(2, "The datacenters in which the job may run; \"*\" matches all.");
+    writer.long_form_line(2, "datacenters = [\"*\"]");
+    writer.comment(
         2,
         "Rolling updates: replace max_parallel allocations at a time, and continue\nwhen they have been healthy for \
          min_healthy_time.",
     );
-    text.long_form_line(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
-    text.comment(2, "A group is a set of tasks that run together on one node.");
-    text.line(2, &format!("group \"{group}\" {{"));
-    text.comment(4, "The number of instances. Set it to 3 and run \"nomadctl job plan\" again.");
-    text.line(4, "count = 1");
+    writer.long_form_line(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
+    writer.comment(2, "A group is a set of tasks that run together on one node.");
+    writer.line(2, &format!("group \"{group}\" {{"));
+    writer.comment(4, "The number of instances. Set it to 3 and run \"nomadctl job plan\" again.");
+    writer.line(4, "count = 1");
     if !port.is_empty() {
-        text.blank_line();
-        text.comment(
+        writer.blank_line();
+        writer.comment(
             4,
             "A dynamic port, chosen when the group is placed. Tasks read it from\nNOMAD_PORT_<name>. Add \"static = \
              8080\" for a fixed port.",
         );
         match workload {
-            Workload::Image => text.line(4, &format!("network {{\n  port \"{port}\" {{\n    to = 6379\n  }}\n}}")),
-            Workload::Program(..) => text.line(4, &format!("network {{\n  port \"{port}\" {{}}\n}}")),
+            Workload::Image => writer.line(4, &format!("network {{\n  port \"{port}\" {{\n    to = 6379\n  }}\n}}")),
+            Workload::Program(..) => writer.line(4, &format!("network {{\n  port \"{port}\" {{}}\n}}")),
         }
     }
-    text.blank_line();
-    text.comment(
+    writer.blank_line();
+    writer.comment(
         4,
         "Restart a failed task up to \"attempts\" times per \"interval\". After that\nthe group is rescheduled on \
          another node.",
     );
-    text.long_form_line(
+    writer.long_form_line(
         4,
         "restart {\n  attempts = 2\n  interval = \"30m\"\n  delay    = \"15s\"\n  mode     = \"fail\"\n}",
     );
-    text.comment(4, "A task is one process or container. Its driver determines how it is run.");
-    text.line(4, &format!("task \"{task}\" {{"));
-    text.line(6, &format!("driver = \"{}\"", workload.driver()));
-    text.blank_line();
-    text.line(6, "config {");
-    text.line(8, workload.config());
-    text.line(6, "}");
-    text.blank_line();
-    text.comment(6, "The resources to reserve: CPU in MHz, memory in MB.");
-    text.line(6, "resources {\n  cpu    = 100\n  memory = 128\n}");
-    text.line(4, "}");
-    text.line(2, "}");
-    text.line(0, "}");
-    text.out
+    writer.comment(4, "A task is one process or container. Its driver determines how it is run.");
+    writer.line(4, &format!("task \"{task}\" {{"));
+    writer.line(6, &format!("driver = \"{}\"", workload.driver()));
+    writer.blank_line();
+    writer.line(6, "config {");
+    writer.line(8, workload.config());
+    writer.line(6, "}");
+    writer.blank_line();
+    writer.comment(6, "The resources to reserve: CPU in MHz, memory in MB.");
+    writer.line(6, "resources {\n  cpu    = 100\n  memory = 128\n}");
+    writer.line(4, "}");
+    writer.line(2, "}");
+    writer.line(0, "}");
+    writer.out
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_example_is_a_job_that_can_be_read() {
+    fn every_example_parses() {
         let workloads = [
             Workload::Image,
             Workload::Program("exec", Program::Redis),
@@ -182,7 +182,7 @@ mod tests {
         ];
         for workload in workloads {
             for short in [true, false] {
-                let text = job(workload, short);
+                let text = job_file(workload, short);
                 let source = nomadd_jobspec::Source { name: "example.nomad.hcl", text: &text };
                 let parsed = nomadd_jobspec::parse(source, &nomadd_jobspec::Options::default()).unwrap();
                 assert_eq!(parsed.job.id.as_deref(), Some("example"), "{text}");

@@ -11,8 +11,8 @@ use nomadd_model::{AllocationListStub, Job, JournalLine, NodeId, NodeListStub, N
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Args, LineSource, ResolvedJob, copy, follow, is_dead, prefix, tail};
-use crate::command::job::read;
+use super::{Args, LineSource, ResolvedJob, copy_lines, follow, format_prefix, is_dead, tail};
+use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{self, CommandResult, Failure};
 use crate::text::{self, IdLength};
@@ -23,13 +23,13 @@ const JOURNAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// lines keep theirs open.
 const MAX_CONCURRENT_NODES: usize = 20;
 /// The HTTP status of an agent whose host has no journal, or no task logs in it.
-const NO_JOURNAL: u16 = 501;
+const STATUS_NO_JOURNAL: u16 = 501;
 
 /// The journal stream of one node.
-struct Source {
+struct NodeJournal {
     node: NodeId,
     /// The node's name.
-    name: String,
+    display_name: String,
     lines: Lines,
     /// The next line, read ahead for merging.
     next: Option<JournalLine>,
@@ -39,25 +39,25 @@ struct Source {
 struct OpenError {
     has_journal: bool,
     /// The node's name and the cause.
-    text: String,
+    message: String,
 }
 
 /// Prints the existing journal lines, and with `-f` follows new ones.
-pub async fn run(args: &Args, last: Option<usize>, resolved: &ResolvedJob, context: &Context) -> CommandResult {
-    let known = nodes(&read::allocations(resolved, context, true).await?);
-    let others = other_nodes(&known, resolved, context).await?;
+pub async fn run(args: &Args, tail_lines: Option<usize>, resolved: &ResolvedJob, context: &Context) -> CommandResult {
+    let allocation_nodes = nodes_of_allocations(&requests::fetch_allocations(resolved, context, true).await?);
+    let fallback_nodes = other_nodes(&allocation_nodes, resolved, context).await?;
     let (mut sources, mut open_errors) = (Vec::new(), Vec::new());
-    for opened in open(&known, args, resolved, context).await {
+    for opened in open(&allocation_nodes, args, resolved, context).await {
         match opened {
             Ok(source) => sources.push(source),
-            Err(open_error) => open_errors.push(open_error.text),
+            Err(open_error) => open_errors.push(open_error.message),
         }
     }
-    for opened in open(&others, args, resolved, context).await {
+    for opened in open(&fallback_nodes, args, resolved, context).await {
         match opened {
             Ok(source) if source.next.is_some() => sources.push(source),
             // The job most likely never ran on these nodes, so their errors do not fail the command.
-            Err(open_error) if open_error.has_journal => eprintln!("{}", open_error.text),
+            Err(open_error) if open_error.has_journal => eprintln!("{}", open_error.message),
             _ => {}
         }
     }
@@ -66,39 +66,47 @@ pub async fn run(args: &Args, last: Option<usize>, resolved: &ResolvedJob, conte
         return Err(Failure::new(format!("No allocation of job {:?} {text}", resolved.id)));
     }
     if sources.is_empty() {
-        let files = failure::command("job logs", &resolved.client.namespace, &text::shell_word(&resolved.id));
+        let logs_command =
+            failure::suggested_command("job logs", &resolved.client.namespace, &text::shell_quote(&resolved.id));
         let text =
             "No journal could be read. Log files have no timestamps, so --since, --until and --journal need a journal";
-        return Err(Failure::new(format!("{text}:\n{}\n'{files}' shows the log files.", open_errors.join("\n"))));
+        return Err(Failure::new(format!(
+            "{text}:\n{}\n'{logs_command}' shows the log files.",
+            open_errors.join("\n")
+        )));
     }
     for open_error in &open_errors {
         eprintln!("{open_error}");
     }
     let count = sources.len() + open_errors.len();
-    let Backlog { last_times, missing, interrupted } = print_backlog(args, last, &mut sources, context).await;
-    if missing > 0 {
+    let Backlog { last_times, dropped_lines, interrupted_streams } =
+        print_backlog(args, tail_lines, &mut sources, context).await;
+    if dropped_lines > 0 {
         eprintln!(
-            "{missing} more lines exceeded the journal's rate limit: they are only in the log files, without \
+            "{dropped_lines} more lines exceeded the journal's rate limit: they are only in the log files, without \
              timestamps"
         );
     }
     // There is nothing to follow if the job is dead and has no allocations left.
-    if !args.follow || known.is_empty() && is_dead(resolved).await {
-        return match open_errors.len() + interrupted {
+    if !args.follow || allocation_nodes.is_empty() && is_dead(resolved).await {
+        return match open_errors.len() + interrupted_streams {
             0 => Ok(0),
-            interrupted => Err(Failure::new(format!("{interrupted} of {count} journals could not be read completely"))),
+            interrupted_streams => {
+                Err(Failure::new(format!("{interrupted_streams} of {count} journals could not be read completely")))
+            }
         };
     }
-    let mut open = BTreeSet::new();
+    let mut followed_nodes = BTreeSet::new();
     let completion = follow(resolved, context, JOURNAL_DRAIN_TIMEOUT, |allocations, log_streams| {
-        for (node, name) in nodes(allocations) {
-            if open.insert(node) {
+        for (node, display_name) in nodes_of_allocations(allocations) {
+            if followed_nodes.insert(node) {
                 // Resume after the node's last line by its own clock, which may differ from the local one.
                 let since = last_times.get(&node).map(|time| Time(time.0 + 1)).or(args.since);
                 let request = request(args, resolved, node, None, true);
-                let line_format = LineFormat { context: context.clone(), length: IdLength::of(args.verbose) };
-                let follower = JournalFollower { request, name, since, lines: None, line_format };
-                log_streams.streams.spawn(copy(follower, log_streams.printer.clone()));
+                let formatter =
+                    LineFormatter { context: context.clone(), id_length: IdLength::from_verbose(args.verbose) };
+                let follower = JournalFollower { request, display_name, since, lines: None, formatter };
+                log_streams.streams.spawn(copy_lines(follower, log_streams.printer.clone()));
             }
         }
     });
@@ -107,21 +115,23 @@ pub async fn run(args: &Args, last: Option<usize>, resolved: &ResolvedJob, conte
 }
 
 /// Returns the IDs and names of the allocations' nodes.
-fn nodes(allocations: &[AllocationListStub]) -> BTreeMap<NodeId, String> {
+fn nodes_of_allocations(allocations: &[AllocationListStub]) -> BTreeMap<NodeId, String> {
     allocations.iter().map(|allocation| (allocation.node_id, text::printable(&allocation.node_name))).collect()
 }
 
 /// Returns the other nodes that the job may run on. After an allocation is garbage collected, only the journal has its
 /// lines, and its node is no longer known.
 async fn other_nodes(
-    known: &BTreeMap<NodeId, String>,
+    allocation_nodes: &BTreeMap<NodeId, String>,
     resolved: &ResolvedJob,
     context: &Context,
 ) -> Result<BTreeMap<NodeId, String>, Failure> {
-    let job: Job = read::get(context, Request::get(resolved.path("")), "querying job").await?;
-    let nodes: Option<Vec<NodeListStub>> = read::get(context, Request::get("/v1/nodes"), "querying nodes").await?;
+    let job: Job = requests::call(context, Request::get(resolved.path("")), "querying job").await?;
+    let nodes: Option<Vec<NodeListStub>> = requests::call(context, Request::get("/v1/nodes"), "querying nodes").await?;
     let mut nodes = nodes.unwrap_or_default();
-    nodes.retain(|node| node.status == NodeStatus::Ready && may_run_on(&job, node) && !known.contains_key(&node.id));
+    nodes.retain(|node| {
+        node.status == NodeStatus::Ready && may_run_on(&job, node) && !allocation_nodes.contains_key(&node.id)
+    });
     Ok(nodes.into_iter().map(|node| (node.id, text::printable(&node.name))).collect())
 }
 
@@ -137,12 +147,12 @@ async fn open(
     args: &Args,
     resolved: &ResolvedJob,
     context: &Context,
-) -> Vec<Result<Source, OpenError>> {
-    let result = nodes.iter().map(|(node, name)| {
+) -> Vec<Result<NodeJournal, OpenError>> {
+    let futures = nodes.iter().map(|(node, name)| {
         let request = request(args, resolved, *node, args.since, false);
-        Source::open(*node, name, request, context)
+        NodeJournal::open(*node, name, request, context)
     });
-    stream::iter(result).buffered(MAX_CONCURRENT_NODES).collect::<Vec<_>>().await
+    stream::iter(futures).buffered(MAX_CONCURRENT_NODES).collect::<Vec<_>>().await
 }
 
 fn request(args: &Args, resolved: &ResolvedJob, node: NodeId, since: Option<Time>, follow: bool) -> Request {
@@ -175,48 +185,55 @@ struct Backlog {
     /// The time of each node's last line.
     last_times: BTreeMap<NodeId, Time>,
     /// The number of lines that the journal dropped, which are only in the log files.
-    missing: u64,
+    dropped_lines: u64,
     /// The number of journal streams that were interrupted.
-    interrupted: usize,
+    interrupted_streams: usize,
 }
 
 /// Prints the existing lines in time order.
-async fn print_backlog(args: &Args, last: Option<usize>, sources: &mut [Source], context: &Context) -> Backlog {
-    let line_format = LineFormat { context: context.clone(), length: IdLength::of(args.verbose) };
+async fn print_backlog(
+    args: &Args,
+    tail_lines: Option<usize>,
+    sources: &mut [NodeJournal],
+    context: &Context,
+) -> Backlog {
+    let formatter = LineFormatter { context: context.clone(), id_length: IdLength::from_verbose(args.verbose) };
     let mut backlog = Backlog::default();
-    let mut buffered_lines = tail::Tail::new(last);
-    while let Some((source, line)) = earliest(sources) {
+    let mut buffered_lines = tail::Tail::new(tail_lines);
+    while let Some((source, line)) = take_earliest(sources) {
         backlog.last_times.insert(source.node, line.time);
-        backlog.missing += line.missing;
-        if let Some(line) = buffered_lines.push(line_format.line(&line)) {
+        backlog.dropped_lines += line.missing;
+        if let Some(line) = buffered_lines.push(formatter.format(&line)) {
             println!("{line}");
         }
         if let Err(reason) = source.advance().await {
-            eprintln!("{}: {reason}", source.name);
-            backlog.interrupted += 1;
+            eprintln!("{}: {reason}", source.display_name);
+            backlog.interrupted_streams += 1;
         }
     }
-    for line in buffered_lines.rest() {
+    for line in buffered_lines.flush() {
         println!("{line}");
     }
     backlog
 }
 
 /// Takes the oldest pending line, and returns it with its source.
-fn earliest(sources: &mut [Source]) -> Option<(&mut Source, JournalLine)> {
-    let waiting = sources.iter_mut().filter(|source| source.next.is_some());
-    let source = waiting.min_by_key(|source| source.next.as_ref().map(|line| line.time))?;
+fn take_earliest(sources: &mut [NodeJournal]) -> Option<(&mut NodeJournal, JournalLine)> {
+    let non_empty = sources.iter_mut().filter(|source| source.next.is_some());
+    let source = non_empty.min_by_key(|source| source.next.as_ref().map(|line| line.time))?;
     let line = source.next.take()?;
     Some((source, line))
 }
 
-impl Source {
+impl NodeJournal {
     /// Opens a node's journal and reads the first line.
     async fn open(node: NodeId, name: &str, request: Request, context: &Context) -> Result<Self, OpenError> {
-        let open_error = |has_journal, reason: String| OpenError { has_journal, text: format!("{name}: {reason}") };
+        let open_error = |has_journal, reason: String| OpenError { has_journal, message: format!("{name}: {reason}") };
         let opened = context.client.lines(request).await;
-        let lines = opened.map_err(|error| open_error(error.status() != Some(NO_JOURNAL), failure::chain(&error)))?;
-        let mut source = Self { node, name: name.to_owned(), lines, next: None };
+        let lines = opened.map_err(|error| {
+            open_error(error.status() != Some(STATUS_NO_JOURNAL), failure::format_error_chain(&error))
+        })?;
+        let mut source = Self { node, display_name: name.to_owned(), lines, next: None };
         source.advance().await.map_err(|reason| open_error(true, reason))?;
         Ok(source)
     }
@@ -229,8 +246,8 @@ impl Source {
 
 /// Reads the next line, skipping heartbeats.
 async fn next(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
-    let message = |error: ApiError| failure::chain(&error);
-    while let Some(text) = lines.next().await.map_err(message)? {
+    let to_message = |error: ApiError| failure::format_error_chain(&error);
+    while let Some(text) = lines.next().await.map_err(to_message)? {
         let value: Value = serde_json::from_str(&text).map_err(|error| format!("{text:?} is not JSON: {error}"))?;
         if let Some(error) = value["Error"].as_str() {
             return Err(text::printable(error));
@@ -243,16 +260,16 @@ async fn next(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
 }
 
 /// Formats journal lines.
-struct LineFormat {
+struct LineFormatter {
     context: Context,
-    length: IdLength,
+    id_length: IdLength,
 }
 
-impl LineFormat {
-    fn line(&self, line: &JournalLine) -> String {
+impl LineFormatter {
+    fn format(&self, line: &JournalLine) -> String {
         let JournalLine { time, alloc_id, task, kind, text, missing: _ } = line;
-        let source = format!("{} {} {task}", text::precise(*time), self.length.id(alloc_id));
-        format!("{} {text}", prefix(&self.context, &source, kind))
+        let source = format!("{} {} {task}", text::local_time_millis(*time), self.id_length.format(alloc_id));
+        format!("{} {text}", format_prefix(&self.context, &source, kind))
     }
 }
 
@@ -260,28 +277,28 @@ impl LineFormat {
 struct JournalFollower {
     /// The request without its `since` parameter.
     request: Request,
-    name: String,
+    display_name: String,
     since: Option<Time>,
     lines: Option<Lines>,
-    line_format: LineFormat,
+    formatter: LineFormatter,
 }
 
 impl LineSource for JournalFollower {
     async fn next(&mut self) -> Result<Option<String>, String> {
-        let line = self.line().await.map_err(|reason| format!("{} ({reason})", self.name))?;
+        let line = self.next_line().await.map_err(|reason| format!("{} ({reason})", self.display_name))?;
         self.since = Some(Time(line.time.0 + 1));
-        Ok(Some(self.line_format.line(&line)))
+        Ok(Some(self.formatter.format(&line)))
     }
 }
 
 impl JournalFollower {
-    async fn line(&mut self) -> Result<JournalLine, String> {
+    async fn next_line(&mut self) -> Result<JournalLine, String> {
         let mut lines = match self.lines.take() {
             Some(lines) => lines,
             None => {
                 let since = self.since.map(|time| time.0.to_string()).unwrap_or_default();
-                let opened = self.line_format.context.client.lines(self.request.clone().query("since", since)).await;
-                opened.map_err(|error| failure::chain(&error))?
+                let opened = self.formatter.context.client.lines(self.request.clone().query("since", since)).await;
+                opened.map_err(|error| failure::format_error_chain(&error))?
             }
         };
         // A followed journal has no end, so a closed stream is an error.

@@ -8,21 +8,21 @@ use nomadd_api::{ApiError, Client, Frames, Request};
 use nomadd_model::{AllocFileInfo, StreamFrame};
 
 use super::tail::Tail;
-use super::{LineSource, Log};
+use super::{LineSource, TaskLog};
 use crate::command::alloc::stream;
-use crate::failure::chain;
+use crate::failure::format_error_chain;
 
 /// Longer lines are split.
 const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// A resumable reader of one log.
 #[derive(Debug)]
-pub struct Reader {
+pub struct LogReader {
     client: Client,
-    log: Log,
+    log: TaskLog,
     follow: bool,
     /// The number of existing lines to show, or `None` for all.
-    last: Option<usize>,
+    tail_lines: Option<usize>,
     frames: Option<Frames>,
     /// The last file that was read. `offset` is the position in it.
     file: String,
@@ -33,33 +33,33 @@ pub struct Reader {
     is_eof: bool,
 }
 
-impl LineSource for Reader {
+impl LineSource for LogReader {
     async fn next(&mut self) -> Result<Option<String>, String> {
-        let line = self.line().await;
-        let prefix = &self.log.prefix;
+        let line = self.next_line().await;
+        let prefix = &self.log.line_prefix;
         line.map(|line| line.map(|line| format!("{prefix} {line}")))
-            .map_err(|error| format!("{prefix} ({})", chain(&error)))
+            .map_err(|error| format!("{prefix} ({})", format_error_chain(&error)))
     }
 }
 
-impl Reader {
-    pub fn new(client: Client, log: Log, last: Option<usize>, follow: bool) -> Self {
+impl LogReader {
+    pub fn new(client: Client, log: TaskLog, tail_lines: Option<usize>, follow: bool) -> Self {
         let (frames, file, offset) = (None, String::new(), 0);
         let (lines, partial_line, is_eof) = (VecDeque::new(), Vec::new(), false);
-        Self { client, log, follow, last, frames, file, offset, lines, partial_line, is_eof }
+        Self { client, log, follow, tail_lines, frames, file, offset, lines, partial_line, is_eof }
     }
 
-    async fn line(&mut self) -> Result<Option<String>, ApiError> {
+    async fn next_line(&mut self) -> Result<Option<String>, ApiError> {
         while self.lines.is_empty() && !self.is_eof {
-            self.read().await?;
+            self.fill_buffer().await?;
         }
         Ok(self.lines.pop_front())
     }
 
-    async fn read(&mut self) -> Result<(), ApiError> {
-        if let Some(count) = self.last {
+    async fn fill_buffer(&mut self) -> Result<(), ApiError> {
+        if let Some(count) = self.tail_lines {
             self.lines = self.read_tail(count).await?;
-            self.last = None;
+            self.tail_lines = None;
             self.is_eof = !self.follow;
             return Ok(());
         }
@@ -75,7 +75,7 @@ impl Reader {
                 self.frames = Some(frames);
             }
             None => {
-                let rest = self.rest();
+                let rest = self.take_partial_line();
                 self.lines.extend(rest);
                 self.is_eof = true;
             }
@@ -87,9 +87,9 @@ impl Reader {
     async fn read_tail(&mut self, count: usize) -> Result<VecDeque<String>, ApiError> {
         let mut buffered_lines = Tail::new(Some(count));
         self.partial_line.clear();
-        if self.log.pattern.is_none() {
-            let (end, _) = stream::read_tail(&self.client, &self.request(), count).await?;
-            buffered_lines.extend(self.consume_frame(end));
+        if self.log.grep.is_none() {
+            let (last_frame, _) = stream::read_tail(&self.client, &self.request(), count).await?;
+            buffered_lines.extend(self.consume_frame(last_frame));
         } else {
             // The pattern is applied locally, so the last matching lines may be anywhere in the log.
             let mut frames = self.client.frames(stream::with_origin(self.request(), false, "start", 0)).await?;
@@ -98,9 +98,9 @@ impl Reader {
             }
         }
         if !self.follow {
-            buffered_lines.extend(self.rest());
+            buffered_lines.extend(self.take_partial_line());
         }
-        Ok(buffered_lines.rest().into())
+        Ok(buffered_lines.flush().into())
     }
 
     async fn open(&self) -> Result<Frames, ApiError> {
@@ -129,23 +129,23 @@ impl Reader {
         self.partial_line.extend_from_slice(&frame.data.0);
         match frame.data.0.iter().rposition(|byte| *byte == b'\n') {
             None if self.partial_line.len() < MAX_LINE_BYTES => Vec::new(),
-            None => self.rest().into_iter().collect(),
+            None => self.take_partial_line().into_iter().collect(),
             Some(end) => {
                 let rest = self.partial_line.split_off(previous_len + end + 1);
                 let mut complete_lines = std::mem::replace(&mut self.partial_line, rest);
                 complete_lines.pop();
                 let lines =
                     complete_lines.split(|byte| *byte == b'\n').map(|line| String::from_utf8_lossy(line).into_owned());
-                lines.filter(|line| self.log.wants(line)).collect()
+                lines.filter(|line| self.log.matches_pattern(line)).collect()
             }
         }
     }
 
     /// Takes the partial line.
-    fn rest(&mut self) -> Option<String> {
+    fn take_partial_line(&mut self) -> Option<String> {
         let partial_line = std::mem::take(&mut self.partial_line);
         let line = (!partial_line.is_empty()).then(|| String::from_utf8_lossy(&partial_line).into_owned());
-        line.filter(|line| self.log.wants(line))
+        line.filter(|line| self.log.matches_pattern(line))
     }
 }
 
@@ -176,8 +176,10 @@ mod tests {
     fn a_log_resumes_at_the_right_offset_after_rotation() {
         let file = |name: &str| AllocFileInfo { name: name.into(), size: 100, ..AllocFileInfo::default() };
         let files = ["t.stderr.1", "t.stdout.3", "t.stdout.4", "t.stdout.10"].map(file);
-        for (read, expected) in [("t.stdout.10", 207), ("t.stdout.4", 107), ("t.stdout.3", 7), ("t.stdout.2", 0)] {
-            assert_eq!(resume_offset(&files, read, 7), expected, "{read}");
+        for (current_file, expected) in
+            [("t.stdout.10", 207), ("t.stdout.4", 107), ("t.stdout.3", 7), ("t.stdout.2", 0)]
+        {
+            assert_eq!(resume_offset(&files, current_file, 7), expected, "{current_file}");
         }
     }
 }

@@ -30,7 +30,7 @@ impl Tail {
         }
     }
     /// Returns the buffered lines, and passes later ones through.
-    pub fn rest(&mut self) -> Vec<String> {
+    pub fn flush(&mut self) -> Vec<String> {
         self.limit = None;
         self.buffered_lines.drain(..).collect()
     }
@@ -41,12 +41,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_held_back_until_the_end_is_reached() {
+    fn buffers_the_last_lines_until_flushed() {
         let mut tail = Tail::new(Some(2));
         for line in ["a", "b", "c"] {
             assert_eq!(tail.push(line.to_owned()), None);
         }
-        assert_eq!(tail.rest(), ["b", "c"]);
+        assert_eq!(tail.flush(), ["b", "c"]);
         assert_eq!(tail.push("d".to_owned()).as_deref(), Some("d"));
         assert_eq!(Tail::new(None).push("a".to_owned()).as_deref(), Some("a"));
     }

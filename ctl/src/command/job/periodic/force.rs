@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::PeriodicForceResponse;
 
-use super::super::{read, resolve};
+use super::super::{requests, resolve};
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::CommandResult;
@@ -25,15 +25,15 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job id>", "job periodic force")?;
-    let resolved = resolve::parent(&context.client, prefix, "periodic", |job| job.periodic).await?;
+    let prefix = arguments::exactly_one(&args.job, "<job id>", "job periodic force")?;
+    let resolved = resolve::parent_job(&context.client, prefix, "periodic", |job| job.periodic).await?;
     let context = Context { client: resolved.client.clone(), ..context };
     let request = Request::put(resolved.path("/periodic/force"));
     let response: PeriodicForceResponse =
-        read::get(&context, request, &format!("forcing periodic job {:?}", resolved.id)).await?;
+        requests::call(&context, request, &format!("forcing periodic job {:?}", resolved.id)).await?;
     if args.detach {
         println!("Force periodic successful\nEvaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
+    monitor::follow_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await
 }

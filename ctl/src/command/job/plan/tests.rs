@@ -13,9 +13,12 @@ fn recordings_dir() -> Option<std::path::PathBuf> {
     directory.is_dir().then_some(directory)
 }
 
-fn plain_context() -> Context {
-    Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
-        .unwrap()
+fn no_color_context() -> Context {
+    Context::new(
+        &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+        crate::context::AgentAccess::Required,
+    )
+    .unwrap()
 }
 
 /// Parses the JSON body, which follows the second empty line of a recording.
@@ -26,23 +29,27 @@ fn recorded_response(exchange: &str) -> Option<JobPlanResponse> {
 }
 
 #[test]
-fn recorded_plans_are_printed_as_recorded() {
+fn plan_output_matches_nomad_recordings() {
     let Some(directory) = recordings_dir() else { return };
     let mut compared = 0;
     for entry in std::fs::read_dir(directory.join("http/plan")).unwrap() {
         let path = entry.unwrap().path();
         let Some(name) = path.file_stem().and_then(|name| name.to_str()?.strip_prefix("plan-")) else { continue };
         let Some(response) = recorded_response(&std::fs::read_to_string(&path).unwrap()) else { continue };
-        let printed = std::fs::read_dir(directory.join("cli/08-plan-diffs")).unwrap().find_map(|entry| {
+        let recorded_output = std::fs::read_dir(directory.join("cli/08-plan-diffs")).unwrap().find_map(|entry| {
             let path = entry.ok()?.path();
             path.to_str()?.ends_with(&format!("-plan-{name}.txt")).then(|| std::fs::read_to_string(path).ok())?
         });
-        let Some(printed) = printed else { continue };
-        let (_, printed) = printed.split_once('\n').unwrap();
-        let (expected, rest) = printed.split_once("\n\nScheduler dry-run:").unwrap();
-        let difference = response.diff.as_ref().unwrap();
-        assert_eq!(diff::job(difference, false, &plain_context()), expected, "{name}");
-        assert!(rest.ends_with(&format!("[exit {}]\n", code(&response))), "{name}: exit code {}", code(&response));
+        let Some(recorded_output) = recorded_output else { continue };
+        let (_, recorded_output) = recorded_output.split_once('\n').unwrap();
+        let (expected, rest) = recorded_output.split_once("\n\nScheduler dry-run:").unwrap();
+        let job_diff = response.diff.as_ref().unwrap();
+        assert_eq!(diff::format_job_diff(job_diff, false, &no_color_context()), expected, "{name}");
+        assert!(
+            rest.ends_with(&format!("[exit {}]\n", exit_code(&response))),
+            "{name}: exit code {}",
+            exit_code(&response)
+        );
         compared += 1;
     }
     assert!(compared > 10, "only {compared} plans were compared");
@@ -58,20 +65,20 @@ fn the_suggested_run_command_keeps_region_and_namespace() {
         variable_files: Vec::new(),
         vault_namespace: None,
     };
-    let mut context = plain_context();
+    let mut context = no_color_context();
     for (namespace, region, expected) in [
         ("", "", "-var=\"n=4\" web.hcl"),
         ("default", "", "-var=\"n=4\" web.hcl"),
         ("team-b", "eu", "-var=\"n=4\" -namespace=\"team-b\" -region=\"eu\" web.hcl"),
     ] {
         (context.client.namespace, context.client.region) = (namespace.to_owned(), region.to_owned());
-        assert_eq!(same_arguments(&file, &context, "web.hcl"), expected);
+        assert_eq!(equivalent_run_arguments(&file, &context, "web.hcl"), expected);
     }
 }
 
 #[test]
 fn unplaceable_allocations_count_as_a_change() {
-    for (difference, update_kind, expected) in [
+    for (diff_type, update_kind, expected) in [
         ("Added", "Place", 1),
         ("Edited", "Place", 1),
         ("Edited", "InPlaceUpdate", 0),
@@ -80,10 +87,10 @@ fn unplaceable_allocations_count_as_a_change() {
     ] {
         let response: JobPlanResponse = serde_json::from_value(serde_json::json!({
             "Annotations": { "DesiredTGUpdates": { "g": { update_kind: 1 } } },
-            "Diff": { "Type": difference },
+            "Diff": { "Type": diff_type },
             "FailedTGAllocs": { "g": {} },
         }))
         .unwrap();
-        assert_eq!(code(&response), expected, "{difference} {update_kind}");
+        assert_eq!(exit_code(&response), expected, "{diff_type} {update_kind}");
     }
 }

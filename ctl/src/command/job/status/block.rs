@@ -3,7 +3,7 @@
 use nomadd_model::{Job, Time};
 
 use crate::show::periodic;
-use crate::table::Block;
+use crate::table::KeyValueBlock;
 use crate::text;
 
 /// Whether a job runs only when dispatched. Its children keep the `parameterized` block.
@@ -12,12 +12,12 @@ pub fn is_parameterized(job: &Job) -> bool {
 }
 
 /// Formats the header block.
-pub fn job(job: &Job, now: Time) -> String {
+pub fn format_header(job: &Job, now: Time) -> String {
     let status = if job.stop { format!("{} (stopped)", job.status) } else { job.status.to_string() };
-    let mut block = Block::new()
+    let mut block = KeyValueBlock::new()
         .with("ID", &job.id)
         .with("Name", &job.name)
-        .with("Submit Date", text::local(Time(job.submit_time)))
+        .with("Submit Date", text::local_time(Time(job.submit_time)))
         .with("Type", job.kind)
         .with("Priority", job.priority)
         .with("Datacenters", job.datacenters.iter().map(|name| &**name).collect::<Vec<_>>().join(","))
@@ -27,11 +27,11 @@ pub fn job(job: &Job, now: Time) -> String {
         .with("Periodic", job.periodic.is_some())
         .with("Parameterized", is_parameterized(job));
     if !job.dispatch_idempotency_token.is_empty() {
-        block.put("Idempotency Token", &job.dispatch_idempotency_token);
+        block.add("Idempotency Token", &job.dispatch_idempotency_token);
     }
     if let Some(schedule) = job.periodic.as_ref().filter(|_| !is_parameterized(job)) {
-        let next = if job.stop { "none (job stopped)".to_owned() } else { periodic::next_launch(schedule, now) };
-        block.put("Next Periodic Launch", next);
+        let next_launch = if job.stop { "none (job stopped)".to_owned() } else { periodic::next_launch(schedule, now) };
+        block.add("Next Periodic Launch", next_launch);
     }
-    block.text()
+    block.render()
 }

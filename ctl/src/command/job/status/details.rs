@@ -7,9 +7,9 @@ use nomadd_model::{AllocationListStub, Evaluation, EvaluationStatus, Time};
 
 use super::JobView;
 use crate::context::Context;
-use crate::failure::command;
+use crate::failure::suggested_command;
 use crate::show::{allocations, dependencies, deployment, evaluations, placement};
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength};
 
 /// The maximum number of groups whose placement failures are shown.
@@ -25,41 +25,41 @@ pub struct Options {
 }
 
 /// Formats all sections, separated by empty lines.
-pub fn text(view: &JobView, options: Options, context: &Context, now: Time) -> String {
-    let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
+pub fn format_details(view: &JobView, options: Options, context: &Context, now: Time) -> String {
+    let section = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
     if super::block::is_parameterized(&view.job) {
-        return dispatched(view, context).join("\n\n");
+        return parameterized_sections(view, context).join("\n\n");
     }
     if view.job.periodic.is_some() {
-        return launched(view, context).join("\n\n");
+        return periodic_sections(view, context).join("\n\n");
     }
-    let length = IdLength::of(options.verbose);
-    let mut parts = vec![titled("Summary", summary(view))];
+    let id_length = IdLength::from_verbose(options.verbose);
+    let mut parts = vec![section("Summary", format_summary(view))];
     if !view.dependencies.is_empty() {
-        parts.push(titled("Dependencies", dependencies::table(&view.dependencies)));
+        parts.push(section("Dependencies", dependencies::table(&view.dependencies)));
     }
     if options.evaluations {
-        parts.push(titled("Evaluations", evaluations::of_job(&view.evaluations, length)));
+        parts.push(section("Evaluations", evaluations::job_table(&view.evaluations, id_length)));
     }
-    let blocked = view.evaluations.iter().any(|evaluation| {
+    let is_blocked = view.evaluations.iter().any(|evaluation| {
         evaluation.status == EvaluationStatus::Blocked
             && (evaluation.waiting_groups.is_empty() || !evaluation.failed_tg_allocs.is_empty())
     });
-    let failed = view.evaluations.iter().filter(|evaluation| !evaluation.failed_tg_allocs.is_empty());
-    if let (true, Some(failed)) = (blocked, failed.max_by_key(|evaluation| evaluation.create_index)) {
-        parts.push(titled("Placement Failure", failures(failed)));
+    let failed_evals = view.evaluations.iter().filter(|evaluation| !evaluation.failed_tg_allocs.is_empty());
+    if let (true, Some(failed_evals)) = (is_blocked, failed_evals.max_by_key(|evaluation| evaluation.create_index)) {
+        parts.push(section("Placement Failure", format_placement_failures(failed_evals)));
     }
-    if let Some(table) = rescheduling(view, length, now) {
-        parts.push(titled("Future Rescheduling Attempts", table));
+    if let Some(table) = format_rescheduling(view, id_length, now) {
+        parts.push(section("Future Rescheduling Attempts", table));
     }
     if let Some(newest) = &view.deployment {
-        parts.push(titled("Latest Deployment", deployment::of_job(newest, length, context)));
+        parts.push(section("Latest Deployment", deployment::job_status_details(newest, id_length, context)));
     }
-    parts.push(titled("Allocations", allocations::table(&view.allocations, options.verbose, now)));
+    parts.push(section("Allocations", allocations::table(&view.allocations, options.verbose, now)));
     parts.join("\n\n")
 }
 
-fn summary(view: &JobView) -> String {
+fn format_summary(view: &JobView) -> String {
     let mut table =
         Table::new(&["Task Group", "Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unknown"]);
     for (group, counts) in &view.summary.summary {
@@ -74,33 +74,33 @@ fn summary(view: &JobView) -> String {
             counts.unknown,
         ];
         row.extend(counts.map(|count| count.to_string()));
-        table.row(row);
+        table.add_row(row);
     }
-    table.text()
+    table.render()
 }
 
-fn failures(failed: &Evaluation) -> String {
+fn format_placement_failures(evaluation: &Evaluation) -> String {
     let groups =
-        failed.failed_tg_allocs.iter().take(MAX_FAILED_GROUPS).map(|(group, metric)| {
+        evaluation.failed_tg_allocs.iter().take(MAX_FAILED_GROUPS).map(|(group, metric)| {
             format!("Task Group {:?}:\n{}", &**group, placement::reasons(metric, "  ").join("\n"))
         });
     let mut text = groups.collect::<Vec<_>>().join("\n\n");
-    if failed.failed_tg_allocs.len() > MAX_FAILED_GROUPS {
+    if evaluation.failed_tg_allocs.len() > MAX_FAILED_GROUPS {
         text.push_str(&format!(
             "\n\nPlacement failures truncated. To see remainder run:\n{}",
-            command("eval status", &failed.namespace, &failed.id.to_string())
+            suggested_command("eval status", &evaluation.namespace, &evaluation.id.to_string())
         ));
     }
     text
 }
 
 /// Formats the next rescheduling attempt of each group.
-fn rescheduling(view: &JobView, length: IdLength, now: Time) -> Option<String> {
+fn format_rescheduling(view: &JobView, id_length: IdLength, now: Time) -> Option<String> {
     let mut newest: BTreeMap<&str, &AllocationListStub> = BTreeMap::new();
     for allocation in &view.allocations {
-        let known = newest.entry(&allocation.task_group).or_insert(allocation);
-        if allocation.modify_time > known.modify_time {
-            *known = allocation;
+        let current = newest.entry(&allocation.task_group).or_insert(allocation);
+        if allocation.modify_time > current.modify_time {
+            *current = allocation;
         }
     }
     let mut table = Table::new(&["Task Group", "Eval ID", "Eval Time"]);
@@ -111,51 +111,55 @@ fn rescheduling(view: &JobView, length: IdLength, now: Time) -> Option<String> {
                 && evaluation.wait_until.0 != 0
         });
         if let Some(evaluation) = followup.filter(|_| allocation.followup_eval_id.is_some()) {
-            table.row([group.to_owned(), length.id(evaluation.id), text::ago(evaluation.wait_until, now)]);
+            table.add_row([
+                group.to_owned(),
+                id_length.format(evaluation.id),
+                text::relative_time(evaluation.wait_until, now),
+            ]);
         }
     }
-    (!table.is_empty()).then(|| table.text())
+    (!table.is_empty()).then(|| table.render())
 }
 
-fn children(view: &JobView) -> String {
+fn format_children_summary(view: &JobView) -> String {
     let children = view.summary.children.clone().unwrap_or_default();
     let mut table = Table::new(&["Pending", "Running", "Dead"]);
-    table.row([children.pending, children.running, children.dead]);
-    table.text()
+    table.add_row([children.pending, children.running, children.dead]);
+    table.render()
 }
 
-fn list(view: &JobView) -> String {
+fn format_children(view: &JobView) -> String {
     let mut table = Table::new(&["ID", "Status"]);
     for child in &view.children {
-        table.row([child.id.to_string(), child.status.to_string()]);
+        table.add_row([child.id.to_string(), child.status.to_string()]);
     }
-    table.text()
+    table.render()
 }
 
-fn launched(view: &JobView, context: &Context) -> Vec<String> {
-    let mut parts = vec![format!("{}\n{}", context.bold("Children Job Summary"), children(view))];
+fn periodic_sections(view: &JobView, context: &Context) -> Vec<String> {
+    let mut parts = vec![format!("{}\n{}", context.bold("Children Job Summary"), format_children_summary(view))];
     parts.push(match view.children.is_empty() {
         true => "No instances of periodic job found".to_owned(),
-        false => format!("{}\n{}", context.bold("Previously Launched Jobs"), list(view)),
+        false => format!("{}\n{}", context.bold("Previously Launched Jobs"), format_children(view)),
     });
     parts
 }
 
-fn dispatched(view: &JobView, context: &Context) -> Vec<String> {
+fn parameterized_sections(view: &JobView, context: &Context) -> Vec<String> {
     let mut parts = Vec::new();
     if let Some(parameters) = &view.job.parameterized_job {
-        let list = |names: &Option<Vec<String>>| names.clone().unwrap_or_default().join(", ");
+        let join_names = |names: &Option<Vec<String>>| names.clone().unwrap_or_default().join(", ");
         let payload = parameters.payload.clone();
-        let block = Block::new()
+        let block = KeyValueBlock::new()
             .with("Payload", payload)
-            .with("Required Metadata", list(&parameters.meta_required))
-            .with("Optional Metadata", list(&parameters.meta_optional));
-        parts.push(format!("{}\n{}", context.bold("Parameterized Job"), block.text()));
+            .with("Required Metadata", join_names(&parameters.meta_required))
+            .with("Optional Metadata", join_names(&parameters.meta_optional));
+        parts.push(format!("{}\n{}", context.bold("Parameterized Job"), block.render()));
     }
-    parts.push(format!("{}\n{}", context.bold("Parameterized Job Summary"), children(view)));
+    parts.push(format!("{}\n{}", context.bold("Parameterized Job Summary"), format_children_summary(view)));
     parts.push(match view.children.is_empty() {
         true => "No dispatched instances of parameterized job found".to_owned(),
-        false => format!("{}\n{}", context.bold("Dispatched Jobs"), list(view)),
+        false => format!("{}\n{}", context.bold("Dispatched Jobs"), format_children(view)),
     });
     parts
 }

@@ -5,9 +5,12 @@ use serde_json::json;
 use super::*;
 use nomadd_model::Time;
 
-fn plain_context() -> Context {
-    Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
-        .unwrap()
+fn no_color_context() -> Context {
+    Context::new(
+        &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+        crate::context::AgentAccess::Required,
+    )
+    .unwrap()
 }
 
 /// 2026-11-21T03:25:22Z.
@@ -18,7 +21,7 @@ fn rescheduled_job() -> JobView {
         json!({"ID": format!("{id}-0000-0000-0000-000000000000"), "Priority": 50, "TriggeredBy": trigger, "Status": status,
             "CreateIndex": index, "WaitUntil": if status == "pending" { json!("2026-11-21T03:25:49Z") } else { json!(null) }})
     };
-    let read = |value| serde_json::from_value(value).unwrap();
+    let decode = |value| serde_json::from_value(value).unwrap();
     JobView {
         job: serde_json::from_value(json!({"ID": "resched", "Name": "resched", "Type": "service", "Priority": 50,
             "Datacenters": ["*"], "Namespace": "default", "NodePool": "default", "Status": "running",
@@ -33,10 +36,10 @@ fn rescheduled_job() -> JobView {
             .unwrap(),
         ],
         evaluations: vec![
-            read(evaluation("d2be5bd3", 4, "alloc-reschedule", "pending")),
-            read(evaluation("f5d5650c", 3, "deployment-watcher", "complete")),
-            read(evaluation("a23b7597", 2, "alloc-failure", "complete")),
-            read(evaluation("eac220a3", 1, "job-register", "complete")),
+            decode(evaluation("d2be5bd3", 4, "alloc-reschedule", "pending")),
+            decode(evaluation("f5d5650c", 3, "deployment-watcher", "complete")),
+            decode(evaluation("a23b7597", 2, "alloc-failure", "complete")),
+            decode(evaluation("eac220a3", 1, "job-register", "complete")),
         ],
         deployment: Some(
             serde_json::from_value(json!({"ID": "48e3319c-0000-0000-0000-000000000000", "Status": "running",
@@ -50,7 +53,7 @@ fn rescheduled_job() -> JobView {
 }
 
 #[test]
-fn a_rescheduled_job_is_shown_as_in_nomad() {
+fn rescheduled_job_matches_nomad_output() {
     let expected = "\
 Summary
 Task Group  Queued  Starting  Running  Failed  Complete  Lost  Unknown
@@ -80,17 +83,17 @@ Allocations
 ID        Node ID   Task Group  Version  Desired  Status  Created  Modified
 05893724  afbb6956  g           0        run      failed  3s ago   1s ago";
     let options = details::Options { verbose: false, evaluations: true };
-    assert_eq!(details::text(&rescheduled_job(), options, &plain_context(), Time(NOW)), expected);
+    assert_eq!(details::format_details(&rescheduled_job(), options, &no_color_context(), Time(NOW)), expected);
 }
 
 #[test]
 fn failed_placements_are_shown_while_an_evaluation_is_blocked() {
     let mut view = rescheduled_job();
-    let failed = json!({"CoalescedFailures": 0, "NodesEvaluated": 1, "NodesExhausted": 1,
+    let metrics = json!({"CoalescedFailures": 0, "NodesEvaluated": 1, "NodesExhausted": 1,
         "DimensionExhausted": {"memory": 1}, "ConstraintFiltered": {"${attr.kernel.name} = windows": 1}});
-    view.evaluations[1].failed_tg_allocs.insert("g".into(), serde_json::from_value(failed).unwrap());
+    view.evaluations[1].failed_tg_allocs.insert("g".into(), serde_json::from_value(metrics).unwrap());
     let options = details::Options { verbose: false, evaluations: false };
-    let text = |view: &JobView| details::text(view, options, &plain_context(), Time(NOW));
+    let text = |view: &JobView| details::format_details(view, options, &no_color_context(), Time(NOW));
     assert!(!text(&view).contains("Placement Failure"));
     view.evaluations[0].status = nomadd_model::EvaluationStatus::Blocked;
     let expected = "\n\nPlacement Failure\nTask Group \"g\":\n  * Constraint \"${attr.kernel.name} = windows\": 1 nodes excluded by filter\n  * Resources exhausted on 1 nodes\n  * Dimension \"memory\" exhausted on 1 nodes\n\n";
@@ -111,5 +114,5 @@ Node Pool     = default
 Status        = running
 Periodic      = false
 Parameterized = false";
-    assert_eq!(block::job(&rescheduled_job().job, Default::default()).replace("+00:00", "Z"), expected);
+    assert_eq!(block::format_header(&rescheduled_job().job, Default::default()).replace("+00:00", "Z"), expected);
 }

@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::{Job, TagVersionRequest};
 use serde_json::Value;
 
-use super::super::read;
+use super::super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -27,18 +27,18 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let prefix = arguments::one(&args.job, "<job>", "job tag apply")?;
+    let prefix = arguments::exactly_one(&args.job, "<job>", "job tag apply")?;
     let Some(name) = args.name.as_deref().filter(|name| !name.is_empty()) else {
         return Err(Failure::usage("A version tag name must be specified using the -name flag", "job tag apply"));
     };
-    let (resolved, context) = read::job(prefix, &context).await?;
+    let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let version = match args.version {
         Some(version) => version,
-        None => read::get::<Job>(&context, Request::get(resolved.path("")), "querying job").await?.version,
+        None => requests::call::<Job>(&context, Request::get(resolved.path("")), "querying job").await?.version,
     };
     let body = TagVersionRequest { description: args.description, version, ..TagVersionRequest::default() };
-    let request = Request::put(resolved.path(&format!("/versions/{}/tag", nomadd_api::segment(name))));
-    let _: Value = read::send(&context, request, &body, "tagging job version").await?;
+    let request = Request::put(resolved.path(&format!("/versions/{}/tag", nomadd_api::encode_path_segment(name))));
+    let _: Value = requests::call_with_body(&context, request, &body, "tagging job version").await?;
     println!("Job version {version} tagged with name {name:?}");
     Ok(0)
 }

@@ -8,11 +8,11 @@ use nomadd_model::{ClientStatus, DesiredStatus, DesiredTransition, DrainStrategy
 use serde::Deserialize;
 
 use crate::context::Context;
-use crate::failure::{CommandResult, Failure, program};
+use crate::failure::{CommandResult, Failure, program_name};
 use crate::text;
 
 /// The wait time of blocking queries.
-const WAIT: &str = "60s";
+const BLOCKING_QUERY_WAIT: &str = "60s";
 
 /// The fields of an allocation that the monitor needs.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -38,7 +38,7 @@ struct JobKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemJobs {
     /// The monitor waits for them to stop.
-    Count,
+    WaitFor,
     /// They keep running.
     Ignore,
 }
@@ -51,8 +51,8 @@ pub struct AllocationList {
 }
 
 /// Prints a line with a timestamp.
-pub fn line(text: &str) {
-    println!("{}: {text}", text::local(text::now()));
+pub fn print_timestamped(text: &str) {
+    println!("{}: {text}", text::local_time(text::now()));
 }
 
 /// Lists the current allocations of a node.
@@ -63,23 +63,29 @@ pub async fn list_allocations(id: &str, context: &Context) -> Result<AllocationL
 async fn next_allocations(id: &str, index: u64, context: &Context) -> Result<AllocationList, Failure> {
     let mut request = Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*");
     if index > 0 {
-        request = request.query("index", index).query("wait", WAIT);
+        request = request.query("index", index).query("wait", BLOCKING_QUERY_WAIT);
     }
-    let failed = |error: ApiError| Failure::request("monitoring allocations", &error);
-    let response = context.client.call::<Option<Vec<AllocationState>>>(request).await.map_err(failed)?;
+    let to_failure = |error: ApiError| Failure::request("monitoring allocations", &error);
+    let response = context.client.call::<Option<Vec<AllocationState>>>(request).await.map_err(to_failure)?;
     Ok(AllocationList { index: response.meta.index, allocations: response.value.unwrap_or_default() })
 }
 
 /// Monitors the drain from now on. Ctrl-C stops monitoring but not the drain.
-pub async fn watch(id: &str, system: SystemJobs, context: &Context) -> CommandResult {
-    watch_from(list_allocations(id, context).await?, id, system, context).await
+pub async fn watch(id: &str, system_jobs: SystemJobs, context: &Context) -> CommandResult {
+    watch_from(list_allocations(id, context).await?, id, system_jobs, context).await
 }
 
 /// Monitors the drain, and reports changes relative to `initial`.
-pub async fn watch_from(first: AllocationList, id: &str, system: SystemJobs, context: &Context) -> CommandResult {
-    let both = async { tokio::try_join!(follow_node(id, context), follow_allocations(first, id, system, context)) };
+pub async fn watch_from(
+    initial: AllocationList,
+    id: &str,
+    system_jobs: SystemJobs,
+    context: &Context,
+) -> CommandResult {
+    let monitors =
+        async { tokio::try_join!(follow_node(id, context), follow_allocations(initial, id, system_jobs, context)) };
     tokio::select! {
-        result = both => result.map(|_| 0),
+        result = monitors => result.map(|_| 0),
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }
@@ -88,30 +94,30 @@ pub async fn watch_from(first: AllocationList, id: &str, system: SystemJobs, con
 async fn next_node(id: &str, index: u64, context: &Context) -> Result<(u64, Node), Failure> {
     let mut request = Request::get(format!("/v1/node/{id}"));
     if index > 0 {
-        request = request.query("index", index).query("wait", WAIT);
+        request = request.query("index", index).query("wait", BLOCKING_QUERY_WAIT);
     }
-    let failed = |error: ApiError| Failure::request("monitoring node", &error);
-    let response = context.client.call::<Node>(request).await.map_err(failed)?;
+    let to_failure = |error: ApiError| Failure::request("monitoring node", &error);
+    let response = context.client.call::<Node>(request).await.map_err(to_failure)?;
     Ok((response.meta.index, response.value))
 }
 
 async fn follow_node(id: &str, context: &Context) -> Result<(), Failure> {
-    let (mut index, mut last, mut status) = (0, None::<DrainStrategy>, NodeStatus::Ready);
+    let (mut index, mut previous_strategy, mut status) = (0, None::<DrainStrategy>, NodeStatus::Ready);
     loop {
         let (next_index, node) = next_node(id, index, context).await?;
         index = next_index;
         let Some(strategy) = node.drain_strategy else {
-            line(&format!("Drain complete for node {id}"));
+            print_timestamped(&format!("Drain complete for node {id}"));
             return Ok(());
         };
-        if node.status != status && is_out_of_contact(node.status) {
-            eprintln!("{}: Node {id:?} {}", text::local(text::now()), node.status);
+        if node.status != status && is_unreachable(node.status) {
+            eprintln!("{}: Node {id:?} {}", text::local_time(text::now()), node.status);
         }
         status = node.status;
-        if last.as_ref().is_some_and(|last| *last != strategy) {
-            line(&format!("Node {id:?} drain updated: {}", describe_deadline(&strategy)));
+        if previous_strategy.as_ref().is_some_and(|previous_strategy| *previous_strategy != strategy) {
+            print_timestamped(&format!("Node {id:?} drain updated: {}", describe_deadline(&strategy)));
         }
-        last = Some(strategy);
+        previous_strategy = Some(strategy);
     }
 }
 
@@ -119,34 +125,36 @@ fn describe_deadline(strategy: &DrainStrategy) -> String {
     match strategy.deadline.0 {
         0 => "no deadline".to_owned(),
         deadline if deadline < 0 => "force drain".to_owned(),
-        _ => format!("deadline at {}", text::local(strategy.force_deadline)),
+        _ => format!("deadline at {}", text::local_time(strategy.force_deadline)),
     }
 }
 
 async fn follow_allocations(
-    first: AllocationList,
+    initial: AllocationList,
     id: &str,
-    system: SystemJobs,
+    system_jobs: SystemJobs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let mut known: BTreeMap<String, AllocationState> =
-        first.allocations.into_iter().map(|allocation| (allocation.id.clone(), allocation)).collect();
+    let mut previous_states: BTreeMap<String, AllocationState> =
+        initial.allocations.into_iter().map(|allocation| (allocation.id.clone(), allocation)).collect();
     let mut index = 0;
     loop {
-        let listed = next_allocations(id, index, context).await?;
-        index = listed.index;
+        let list = next_allocations(id, index, context).await?;
+        index = list.index;
         // Read the node after its allocations: by the time servers mark them lost, the node is already down or
         // disconnected.
         let (_, node) = next_node(id, 0, context).await?;
-        let progress = drain_progress(&listed.allocations, system, node.status);
-        for allocation in listed.allocations {
-            describe_changes(known.get(&allocation.id), &allocation).iter().for_each(|text| line(text));
-            known.insert(allocation.id.clone(), allocation);
+        let progress = drain_progress(&list.allocations, system_jobs, node.status);
+        for allocation in list.allocations {
+            describe_changes(previous_states.get(&allocation.id), &allocation)
+                .iter()
+                .for_each(|text| print_timestamped(text));
+            previous_states.insert(allocation.id.clone(), allocation);
         }
         match progress {
-            DrainProgress::Busy => {}
-            DrainProgress::Empty => {
-                line(&format!("All allocations on node {id:?} have stopped"));
+            DrainProgress::InProgress => {}
+            DrainProgress::Complete => {
+                print_timestamped(&format!("All allocations on node {id:?} have stopped"));
                 return Ok(());
             }
             DrainProgress::Unreachable => return Err(node_unreachable(id, node.status)),
@@ -158,25 +166,26 @@ async fn follow_allocations(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DrainProgress {
     /// Some are running, or may be.
-    Busy,
+    InProgress,
     /// All have stopped.
-    Empty,
+    Complete,
     /// The node is down or disconnected, so allocations that are lost or unknown may still be running.
     Unreachable,
 }
 
-fn drain_progress(allocations: &[AllocationState], system: SystemJobs, node: NodeStatus) -> DrainProgress {
-    let is_over = |allocation: &AllocationState| has_ended(allocation) || is_ignored(allocation, system);
-    if is_out_of_contact(node) && !allocations.iter().all(is_over) {
+fn drain_progress(allocations: &[AllocationState], system_jobs: SystemJobs, node: NodeStatus) -> DrainProgress {
+    let is_drained =
+        |allocation: &AllocationState| is_reported_terminal(allocation) || is_ignored(allocation, system_jobs);
+    if is_unreachable(node) && !allocations.iter().all(is_drained) {
         DrainProgress::Unreachable
-    } else if allocations.iter().any(|allocation| blocks_drain(allocation, system)) {
-        DrainProgress::Busy
+    } else if allocations.iter().any(|allocation| blocks_drain(allocation, system_jobs)) {
+        DrainProgress::InProgress
     } else {
-        DrainProgress::Empty
+        DrainProgress::Complete
     }
 }
 
-fn is_out_of_contact(node: NodeStatus) -> bool {
+fn is_unreachable(node: NodeStatus) -> bool {
     matches!(node, NodeStatus::Down | NodeStatus::Disconnected)
 }
 
@@ -184,41 +193,44 @@ fn node_unreachable(id: &str, status: NodeStatus) -> Failure {
     Failure::new(format!(
         "Node {id:?} is {status}: its tasks may still run. Make sure that its host is off, or wait until it \
          reconnects: see '{} node status {id}'",
-        program()
+        program_name()
     ))
 }
 
 /// Whether the client reported the allocation as terminal. The statuses lost and unknown are set by servers.
-fn has_ended(allocation: &AllocationState) -> bool {
+fn is_reported_terminal(allocation: &AllocationState) -> bool {
     matches!(allocation.client_status, ClientStatus::Complete | ClientStatus::Failed)
 }
 
-fn is_ignored(allocation: &AllocationState, system: SystemJobs) -> bool {
-    system == SystemJobs::Ignore && allocation.job.as_ref().is_some_and(|job| job.kind == JobType::System)
+fn is_ignored(allocation: &AllocationState, system_jobs: SystemJobs) -> bool {
+    system_jobs == SystemJobs::Ignore && allocation.job.as_ref().is_some_and(|job| job.kind == JobType::System)
 }
 
 /// Whether the allocation keeps the drain from completing. An unknown allocation on a reconnected node may be running
 /// until its client reports.
-fn blocks_drain(allocation: &AllocationState, system: SystemJobs) -> bool {
+fn blocks_drain(allocation: &AllocationState, system_jobs: SystemJobs) -> bool {
     let may_run =
         matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running | ClientStatus::Unknown);
-    may_run && !is_ignored(allocation, system)
+    may_run && !is_ignored(allocation, system_jobs)
 }
 
 /// Describes an allocation's changes since the previous query. There may be several.
-fn describe_changes(before: Option<&AllocationState>, now: &AllocationState) -> Vec<String> {
-    let Some(before) = before else { return Vec::new() };
-    let migrates = |state: &AllocationState| state.desired_transition.migrate == Some(true);
-    let id = &now.id;
+fn describe_changes(previous: Option<&AllocationState>, current: &AllocationState) -> Vec<String> {
+    let Some(previous) = previous else { return Vec::new() };
+    let is_migrating = |state: &AllocationState| state.desired_transition.migrate == Some(true);
+    let id = &current.id;
     let mut lines = Vec::new();
-    if migrates(now) && !migrates(before) {
+    if is_migrating(current) && !is_migrating(previous) {
         lines.push(format!("Alloc {id:?} marked for migration"));
     }
-    if migrates(now) && before.desired_status != now.desired_status && now.desired_status == DesiredStatus::Stop {
+    if is_migrating(current)
+        && previous.desired_status != current.desired_status
+        && current.desired_status == DesiredStatus::Stop
+    {
         lines.push(format!("Alloc {id:?} draining"));
     }
-    if before.client_status != now.client_status {
-        lines.push(format!("Alloc {id:?} status {} -> {}", before.client_status, now.client_status));
+    if previous.client_status != current.client_status {
+        lines.push(format!("Alloc {id:?} status {} -> {}", previous.client_status, current.client_status));
     }
     lines
 }
@@ -233,47 +245,48 @@ mod tests {
 
     #[test]
     fn each_allocation_change_is_reported_once_and_in_order() {
-        let runs = parse_state(r#"{"ID":"a","ClientStatus":"running","DesiredStatus":"run","Job":{"Type":"service"}}"#);
+        let running =
+            parse_state(r#"{"ID":"a","ClientStatus":"running","DesiredStatus":"run","Job":{"Type":"service"}}"#);
         let marked = parse_state(r#"{"ID":"a","ClientStatus":"running","DesiredTransition":{"Migrate":true}}"#);
-        let over = parse_state(
+        let stopped = parse_state(
             r#"{"ID":"a","ClientStatus":"complete","DesiredStatus":"stop","DesiredTransition":{"Migrate":true}}"#,
         );
-        assert!(describe_changes(None, &over).is_empty(), "an allocation that was not seen before has no changes");
-        assert_eq!(describe_changes(Some(&runs), &marked), ["Alloc \"a\" marked for migration"]);
+        assert!(describe_changes(None, &stopped).is_empty(), "an allocation that was not seen before has no changes");
+        assert_eq!(describe_changes(Some(&running), &marked), ["Alloc \"a\" marked for migration"]);
         assert_eq!(
-            describe_changes(Some(&marked), &over),
+            describe_changes(Some(&marked), &stopped),
             ["Alloc \"a\" draining", "Alloc \"a\" status running -> complete"]
         );
-        assert_eq!(describe_changes(Some(&runs), &over).len(), 3);
-        assert!(describe_changes(Some(&over), &over).is_empty());
+        assert_eq!(describe_changes(Some(&running), &stopped).len(), 3);
+        assert!(describe_changes(Some(&stopped), &stopped).is_empty());
     }
 
     #[test]
-    fn ignored_system_jobs_do_not_hold_up_the_monitor() {
-        let system = parse_state(r#"{"ID":"a","ClientStatus":"running","Job":{"Type":"system"}}"#);
-        assert!(blocks_drain(&system, SystemJobs::Count) && !blocks_drain(&system, SystemJobs::Ignore));
-        assert!(!blocks_drain(&parse_state(r#"{"ID":"a","ClientStatus":"lost"}"#), SystemJobs::Count));
+    fn ignored_system_jobs_do_not_block_the_drain() {
+        let system_alloc = parse_state(r#"{"ID":"a","ClientStatus":"running","Job":{"Type":"system"}}"#);
+        assert!(blocks_drain(&system_alloc, SystemJobs::WaitFor) && !blocks_drain(&system_alloc, SystemJobs::Ignore));
+        assert!(!blocks_drain(&parse_state(r#"{"ID":"a","ClientStatus":"lost"}"#), SystemJobs::WaitFor));
         let lost = [parse_state(r#"{"ID":"a","ClientStatus":"lost","Job":{"Type":"system"}}"#)];
-        assert_eq!(drain_progress(&lost, SystemJobs::Ignore, NodeStatus::Down), DrainProgress::Empty);
-        assert_eq!(drain_progress(&lost, SystemJobs::Count, NodeStatus::Down), DrainProgress::Unreachable);
+        assert_eq!(drain_progress(&lost, SystemJobs::Ignore, NodeStatus::Down), DrainProgress::Complete);
+        assert_eq!(drain_progress(&lost, SystemJobs::WaitFor, NodeStatus::Down), DrainProgress::Unreachable);
     }
 
     #[test]
     fn an_unreachable_node_is_not_reported_as_drained() {
         for (allocation, node, expected) in [
-            ("running", NodeStatus::Ready, DrainProgress::Busy),
-            ("complete", NodeStatus::Ready, DrainProgress::Empty),
+            ("running", NodeStatus::Ready, DrainProgress::InProgress),
+            ("complete", NodeStatus::Ready, DrainProgress::Complete),
             ("lost", NodeStatus::Down, DrainProgress::Unreachable),
             ("running", NodeStatus::Down, DrainProgress::Unreachable),
             // Nothing was running when the node went down.
-            ("complete", NodeStatus::Down, DrainProgress::Empty),
-            ("failed", NodeStatus::Disconnected, DrainProgress::Empty),
+            ("complete", NodeStatus::Down, DrainProgress::Complete),
+            ("failed", NodeStatus::Disconnected, DrainProgress::Complete),
             ("unknown", NodeStatus::Disconnected, DrainProgress::Unreachable),
-            ("unknown", NodeStatus::Ready, DrainProgress::Busy),
+            ("unknown", NodeStatus::Ready, DrainProgress::InProgress),
         ] {
             let state = parse_state(&format!(r#"{{"ID":"a","ClientStatus":"{allocation}"}}"#));
             assert_eq!(
-                drain_progress(&[state], SystemJobs::Count, node),
+                drain_progress(&[state], SystemJobs::WaitFor, node),
                 expected,
                 "{allocation} on a node that is {node}"
             );

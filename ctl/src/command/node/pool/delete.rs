@@ -16,8 +16,8 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let name = arguments::one(&args.name, "<node-pool>", "node pool delete")?;
-    let request = Request::delete(format!("/v1/node/pool/{}", nomadd_api::segment(name)));
+    let name = arguments::exactly_one(&args.name, "<node-pool>", "node pool delete")?;
+    let request = Request::delete(format!("/v1/node/pool/{}", nomadd_api::encode_path_segment(name)));
     let response = context.client.bytes(request).await;
     response.map_err(|error| Failure::request("deleting node pool", &error))?;
     println!("Successfully deleted node pool {name:?}!");

@@ -93,12 +93,12 @@ pub fn run(args: &Args) -> CommandResult {
         FileFormat::Hcl if args.quiet => HCL_SHORT,
         FileFormat::Hcl => HCL,
     };
-    let failed = |error: std::io::Error| match error.kind() {
+    let to_failure = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failure::new(format!("File {path:?} already exists")),
         _ => Failure::new(format!("Failed to write file {path:?}: {error}")),
     };
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(failed)?;
+    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(to_failure)?;
+    file.write_all(text.as_bytes()).map_err(to_failure)?;
     if !args.quiet {
         println!("Example node pool specification written to {path}");
     }

@@ -8,7 +8,7 @@ use super::{NodeView, block};
 use crate::command::alloc::status::details::resident_memory;
 use crate::context::Context;
 use crate::show::allocations;
-use crate::table::{Block, Table};
+use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength, or_none};
 
 /// Display options.
@@ -26,52 +26,52 @@ pub struct Options {
 const MEGABYTE: u64 = 1 << 20;
 
 /// Formats all sections, separated by empty lines.
-pub fn text(view: &NodeView, options: Options, context: &Context, now: Time) -> String {
-    let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    let mut parts = vec![block::node(view, options.short, options.verbose)];
+pub fn format_details(view: &NodeView, options: Options, context: &Context, now: Time) -> String {
+    let section = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
+    let mut parts = vec![block::format_header(view, options.short, options.verbose)];
     if !options.short {
         if options.verbose {
-            parts.extend(volumes(view).map(|table| titled("Host Volumes", table)));
-            parts.extend(csi_volumes(view).map(|table| titled("CSI Volumes", table)));
-            parts.push(titled("Drivers", drivers(view)));
+            parts.extend(format_host_volumes(view).map(|table| section("Host Volumes", table)));
+            parts.extend(format_csi_volumes(view).map(|table| section("CSI Volumes", table)));
+            parts.push(section("Drivers", format_drivers(view)));
         }
-        parts.push(titled("Node Events", events(view, options.verbose)));
-        parts.push(titled("Allocated Resources", allocated(view)));
-        parts.push(titled("Allocation Resource Utilization", used(view)));
+        parts.push(section("Node Events", format_events(view, options.verbose)));
+        parts.push(section("Allocated Resources", format_allocated_resources(view)));
+        parts.push(section("Allocation Resource Utilization", format_allocation_utilization(view)));
         if let Some(stats) = &view.stats {
-            parts.push(titled("Host Resource Utilization", host(view, stats)));
+            parts.push(section("Host Resource Utilization", format_host_utilization(view, stats)));
             if options.stats {
-                parts.push(titled("CPU Stats", cpu(stats)));
-                parts.push(titled("Memory Stats", memory(stats)));
-                parts.push(titled("Disk Stats", disks(stats)));
+                parts.push(section("CPU Stats", format_cpu_stats(stats)));
+                parts.push(section("Memory Stats", format_memory_stats(stats)));
+                parts.push(section("Disk Stats", format_disk_stats(stats)));
             }
         }
     }
-    parts.push(titled("Allocations", placed(&view.allocations, options.verbose, now)));
+    parts.push(section("Allocations", format_allocations(&view.allocations, options.verbose, now)));
     if options.verbose && !options.short {
-        parts.push(titled("Attributes", pairs(&view.node.attributes)));
-        parts.push(titled("Meta", pairs(&view.node.meta)));
+        parts.push(section("Attributes", format_pairs(&view.node.attributes)));
+        parts.push(section("Meta", format_pairs(&view.node.meta)));
     }
     parts.join("\n\n")
 }
 
-fn pairs(pairs: &BTreeMap<Text, Text>) -> String {
-    let mut block = Block::new();
+fn format_pairs(pairs: &BTreeMap<Text, Text>) -> String {
+    let mut block = KeyValueBlock::new();
     for (key, value) in pairs {
-        block.put(key, value);
+        block.add(key, value);
     }
-    block.text()
+    block.render()
 }
 
-fn volumes(view: &NodeView) -> Option<String> {
+fn format_host_volumes(view: &NodeView) -> Option<String> {
     let mut table = Table::new(&["Name", "ReadOnly", "Source"]);
     for (name, volume) in &view.node.host_volumes {
-        table.row([name.clone(), volume.read_only.to_string(), volume.path.clone()]);
+        table.add_row([name.clone(), volume.read_only.to_string(), volume.path.clone()]);
     }
-    (!table.is_empty()).then(|| table.text())
+    (!table.is_empty()).then(|| table.render())
 }
 
-fn csi_volumes(view: &NodeView) -> Option<String> {
+fn format_csi_volumes(view: &NodeView) -> Option<String> {
     let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Schedulable", "Provider", "Access Mode"]);
     for volume in &view.csi_volumes {
         let schedulable = volume.schedulable.to_string();
@@ -84,26 +84,26 @@ fn csi_volumes(view: &NodeView) -> Option<String> {
             &volume.provider,
             &volume.access_mode,
         ];
-        table.row(cells.map(|cell| or_none(cell)));
+        table.add_row(cells.map(|cell| or_none(cell)));
     }
-    (!table.is_empty()).then(|| table.text())
+    (!table.is_empty()).then(|| table.render())
 }
 
-fn drivers(view: &NodeView) -> String {
+fn format_drivers(view: &NodeView) -> String {
     let mut table = Table::new(&["Driver", "Detected", "Healthy", "Message", "Time"]);
     for (name, driver) in &view.node.drivers {
-        table.row([
+        table.add_row([
             name.clone(),
             driver.detected.to_string(),
             driver.healthy.to_string(),
             or_none(&driver.health_description).to_owned(),
-            text::local(driver.update_time),
+            text::local_time(driver.update_time),
         ]);
     }
-    table.text()
+    table.render()
 }
 
-fn events(view: &NodeView, verbose: bool) -> String {
+fn format_events(view: &NodeView, verbose: bool) -> String {
     let mut table = match verbose {
         true => Table::new(&["Time", "Subsystem", "Message", "Details"]),
         false => Table::new(&["Time", "Subsystem", "Message"]),
@@ -113,14 +113,14 @@ fn events(view: &NodeView, verbose: bool) -> String {
             Some(driver) => format!("Driver: {driver}"),
             None => event.subsystem.clone(),
         };
-        let mut row = vec![text::local(event.timestamp), subsystem, event.message.clone()];
+        let mut row = vec![text::local_time(event.timestamp), subsystem, event.message.clone()];
         if verbose {
             let details: Vec<String> = event.details.iter().map(|(key, value)| format!("{key} = {value}")).collect();
             row.push(or_none(&details.join(" ")).to_owned());
         }
-        table.row(row);
+        table.add_row(row);
     }
-    table.text()
+    table.render()
 }
 
 /// Returns the resources available to allocations: CPU in MHz, and memory and disk in bytes.
@@ -135,7 +135,7 @@ fn capacity(view: &NodeView) -> (i64, u64, u64) {
     )
 }
 
-fn allocated(view: &NodeView) -> String {
+fn format_allocated_resources(view: &NodeView) -> String {
     let (mut cpu, mut memory, mut disk, mut count) = (0, 0, 0, 0);
     for allocation in view.allocations.iter().filter(|stub| stub.client_status == ClientStatus::Running) {
         count += 1;
@@ -146,105 +146,105 @@ fn allocated(view: &NodeView) -> String {
             memory += task.memory.memory_mb;
         }
     }
-    let size = |megabytes: i64| text::bytes(u64::try_from(megabytes).unwrap_or_default() * MEGABYTE);
+    let size = |megabytes: i64| text::byte_size(u64::try_from(megabytes).unwrap_or_default() * MEGABYTE);
     let (cpu_total, memory_total, disk_total) = capacity(view);
     let mut table = Table::new(&["CPU", "Memory", "Disk", "Alloc Count"]);
-    table.row([
+    table.add_row([
         format!("{cpu}/{cpu_total} MHz"),
-        format!("{}/{}", size(memory), text::bytes(memory_total)),
-        format!("{}/{}", size(disk), text::bytes(disk_total)),
+        format!("{}/{}", size(memory), text::byte_size(memory_total)),
+        format!("{}/{}", size(disk), text::byte_size(disk_total)),
         count.to_string(),
     ]);
-    table.text()
+    table.render()
 }
 
-fn used(view: &NodeView) -> String {
+fn format_allocation_utilization(view: &NodeView) -> String {
     let (mut cpu, mut memory) = (0.0, 0);
-    for usage in view.usage.iter().filter_map(|usage| usage.resource_usage.as_ref()) {
+    for usage in view.resource_usage.iter().filter_map(|usage| usage.resource_usage.as_ref()) {
         cpu += usage.cpu_stats.as_ref().map(|stats| stats.total_ticks).unwrap_or_default();
         memory += usage.memory_stats.as_ref().map(resident_memory).unwrap_or_default();
     }
     let (cpu_total, memory_total, _) = capacity(view);
     let mut table = Table::new(&["CPU", "Memory"]);
-    table.row([
+    table.add_row([
         format!("{}/{cpu_total} MHz", cpu.floor()),
-        format!("{}/{}", text::bytes(memory), text::bytes(memory_total)),
+        format!("{}/{}", text::byte_size(memory), text::byte_size(memory_total)),
     ]);
-    table.text()
+    table.render()
 }
 
-fn host(view: &NodeView, stats: &HostStats) -> String {
+fn format_host_utilization(view: &NodeView, stats: &HostStats) -> String {
     let volume = view.node.attributes.get("unique.storage.volume").map(|name| name.as_str()).unwrap_or_default();
     let disk = stats.disk_stats.iter().find(|disk| disk.device == volume).or(stats.alloc_dir_stats.as_ref());
-    let size = |disk: &HostDiskStats| format!("{}/{}", text::bytes(disk.used), text::bytes(disk.size));
+    let size = |disk: &HostDiskStats| format!("{}/{}", text::byte_size(disk.used), text::byte_size(disk.size));
     let memory = stats.memory.clone().unwrap_or_default();
     let mut table = Table::new(&["CPU", "Memory", "Disk"]);
-    table.row([
+    table.add_row([
         format!("{}/{} MHz", stats.cpu_ticks_consumed.floor(), view.node.node_resources.cpu.cpu_shares),
-        format!("{}/{}", text::bytes(memory.used), text::bytes(memory.total)),
+        format!("{}/{}", text::byte_size(memory.used), text::byte_size(memory.total)),
         disk.map(size).unwrap_or_else(|| "<none>".to_owned()),
     ]);
-    table.text()
+    table.render()
 }
 
-fn cpu(stats: &HostStats) -> String {
+fn format_cpu_stats(stats: &HostStats) -> String {
     let blocks = stats.cpu.iter().map(|cpu| {
-        Block::new()
+        KeyValueBlock::new()
             .with("CPU", &cpu.cpu)
             .with("User", format!("{:.2}%", cpu.user))
             .with("System", format!("{:.2}%", cpu.system))
             .with("Idle", format!("{:.2}%", cpu.idle))
-            .text()
+            .render()
     });
     blocks.collect::<Vec<_>>().join("\n\n")
 }
 
-fn memory(stats: &HostStats) -> String {
+fn format_memory_stats(stats: &HostStats) -> String {
     let memory = stats.memory.clone().unwrap_or_default();
-    Block::new()
-        .with("Total", text::bytes(memory.total))
-        .with("Available", text::bytes(memory.available))
-        .with("Used", text::bytes(memory.used))
-        .with("Free", text::bytes(memory.free))
-        .text()
+    KeyValueBlock::new()
+        .with("Total", text::byte_size(memory.total))
+        .with("Available", text::byte_size(memory.available))
+        .with("Used", text::byte_size(memory.used))
+        .with("Free", text::byte_size(memory.free))
+        .render()
 }
 
-fn disks(stats: &HostStats) -> String {
+fn format_disk_stats(stats: &HostStats) -> String {
     let blocks = stats.disk_stats.iter().map(|disk| {
-        Block::new()
+        KeyValueBlock::new()
             .with("Device", &disk.device)
             .with("MountPoint", &disk.mountpoint)
-            .with("Size", text::bytes(disk.size))
-            .with("Used", text::bytes(disk.used))
-            .with("Available", text::bytes(disk.available))
+            .with("Size", text::byte_size(disk.size))
+            .with("Used", text::byte_size(disk.used))
+            .with("Available", text::byte_size(disk.available))
             .with("Used Percent", format!("{:.2}%", disk.used_percent))
             .with("Inodes Percent", format!("{:.2}%", disk.inodes_used_percent))
-            .text()
+            .render()
     });
     blocks.collect::<Vec<_>>().join("\n\n")
 }
 
 /// Formats the node's allocations. The verbose table has the evaluation ID but omits the node name.
-fn placed(stubs: &[AllocationListStub], verbose: bool, now: Time) -> String {
+fn format_allocations(stubs: &[AllocationListStub], verbose: bool, now: Time) -> String {
     if !verbose || stubs.is_empty() {
         return allocations::table(stubs, false, now);
     }
     let mut table =
         Table::new(&["ID", "Eval ID", "Node ID", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]);
     for allocation in stubs {
-        table.row([
-            IdLength::Full.id(allocation.id),
-            IdLength::Full.id(allocation.eval_id),
-            IdLength::Full.id(allocation.node_id),
+        table.add_row([
+            IdLength::Full.format(allocation.id),
+            IdLength::Full.format(allocation.eval_id),
+            IdLength::Full.format(allocation.node_id),
             allocation.task_group.to_string(),
             allocation.job_version.to_string(),
             allocation.desired_status.to_string(),
             allocation.client_status.to_string(),
-            text::local(Time(allocation.create_time)),
-            text::local(Time(allocation.modify_time)),
+            text::local_time(Time(allocation.create_time)),
+            text::local_time(Time(allocation.modify_time)),
         ]);
     }
-    table.text()
+    table.render()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use nomadd_api::{ApiError, Client, Request};
 use serde_json::Value;
 
 use super::Args;
-use crate::failure::{Failure, chain};
+use crate::failure::{Failure, format_error_chain};
 
 /// A node.
 pub(super) struct Node {
@@ -17,11 +17,11 @@ pub(super) struct Node {
 #[derive(Default)]
 pub(super) struct Targets {
     /// Names of servers.
-    pub servers: Vec<String>,
-    pub nodes: Vec<Node>,
+    pub selected_servers: Vec<String>,
+    pub selected_nodes: Vec<Node>,
     /// The total numbers of servers and nodes.
-    pub known_servers: usize,
-    pub known_nodes: usize,
+    pub total_servers: usize,
+    pub total_nodes: usize,
     /// One message for each skipped agent or set of agents.
     pub skipped: Vec<String>,
 }
@@ -38,60 +38,63 @@ struct Member {
 const MAX_NODES: usize = 10_000;
 
 /// Lists the servers and nodes, and selects among them.
-pub(super) async fn choose(client: &Client, args: &Args, agent_info: &Value) -> Result<Targets, Failure> {
+pub(super) async fn select_targets(client: &Client, args: &Args, agent_info: &Value) -> Result<Targets, Failure> {
     let mut targets = Targets::default();
     let stale = if args.stale { "true" } else { "" };
     let members_result = client.call::<Value>(Request::get("/v1/agent/members")).await;
     match members_result {
         Ok(response) => {
-            let members = members(&response.value);
+            let members = parse_members(&response.value);
             let region = if client.region.is_empty() {
                 agent_info["config"]["Region"].as_str().unwrap_or_default()
             } else {
                 &client.region
             };
-            choose_servers(&mut targets, &members, &args.server_id, region)?;
+            select_servers(&mut targets, &members, &args.server_id, region)?;
         }
         // A degraded cluster may fail to list its members. The rest of the capture is still useful.
         Err(error) => record_list_error(&mut targets, "servers", &error),
     }
     let request = Request::get("/v1/nodes").query("per_page", MAX_NODES).query("stale", stale);
     match client.call::<Value>(request).await {
-        Ok(response) => choose_nodes(&mut targets, nodes(&response.value), args)?,
+        Ok(response) => select_nodes(&mut targets, parse_nodes(&response.value), args)?,
         Err(error) => record_list_error(&mut targets, "nodes", &error),
     }
     Ok(targets)
 }
 
-fn record_list_error(targets: &mut Targets, what: &str, error: &ApiError) {
-    targets.skipped.push(format!("{what}: listing failed: {}", chain(error)));
+fn record_list_error(targets: &mut Targets, resource: &str, error: &ApiError) {
+    targets.skipped.push(format!("{resource}: listing failed: {}", format_error_chain(error)));
 }
 
-fn text(value: &Value) -> String {
+fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn members(response: &Value) -> Vec<Member> {
+fn parse_members(response: &Value) -> Vec<Member> {
     let member = |member: &Value| Member {
-        name: text(&member["Name"]),
-        id: text(&member["Tags"]["id"]),
-        status: text(&member["Status"]),
-        region: text(&member["Tags"]["region"]),
+        name: string_or_empty(&member["Name"]),
+        id: string_or_empty(&member["Tags"]["id"]),
+        status: string_or_empty(&member["Status"]),
+        region: string_or_empty(&member["Tags"]["region"]),
     };
     response["Members"].as_array().into_iter().flatten().map(member).collect()
 }
 
-fn nodes(response: &Value) -> Vec<Node> {
-    let node =
-        |node: &Value| Node { id: text(&node["ID"]), class: text(&node["NodeClass"]), status: text(&node["Status"]) };
+fn parse_nodes(response: &Value) -> Vec<Node> {
+    let node = |node: &Value| Node {
+        id: string_or_empty(&node["ID"]),
+        class: string_or_empty(&node["NodeClass"]),
+        status: string_or_empty(&node["Status"]),
+    };
     response.as_array().into_iter().flatten().map(node).collect()
 }
 
-fn choose_servers(targets: &mut Targets, members: &[Member], selector: &str, region: &str) -> Result<(), Failure> {
-    targets.known_servers = members.len();
+fn select_servers(targets: &mut Targets, members: &[Member], selector: &str, region: &str) -> Result<(), Failure> {
+    targets.total_servers = members.len();
     match selector {
         "" | "none" => return Ok(()),
-        "leader" => targets.servers.push("leader".to_owned()),
+        "leader" => targets.selected_servers.push("leader".to_owned()),
         "all" => {
             for Member { name, status, region: member_region, .. } in members {
                 if status != "alive" {
@@ -101,26 +104,28 @@ fn choose_servers(targets: &mut Targets, members: &[Member], selector: &str, reg
                         .skipped
                         .push(format!("server {name}: it is in region {member_region}; use -region to capture it"));
                 } else {
-                    targets.servers.push(name.clone());
+                    targets.selected_servers.push(name.clone());
                 }
             }
         }
         list => {
-            for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
-                let full_name = format!("{word}.{region}");
-                let found =
-                    members.iter().find(|member| member.name == word || member.name == full_name || member.id == word);
-                let found = found
-                    .ok_or_else(|| Failure::new(format!("Error: unknown server {word:?}; see 'server members'")))?;
-                targets.servers.push(found.name.clone());
+            for name_or_id in list.split(',').map(str::trim).filter(|name_or_id| !name_or_id.is_empty()) {
+                let full_name = format!("{name_or_id}.{region}");
+                let found = members
+                    .iter()
+                    .find(|member| member.name == name_or_id || member.name == full_name || member.id == name_or_id);
+                let found = found.ok_or_else(|| {
+                    Failure::new(format!("Error: unknown server {name_or_id:?}; see 'server members'"))
+                })?;
+                targets.selected_servers.push(found.name.clone());
             }
         }
     }
     Ok(())
 }
 
-fn choose_nodes(targets: &mut Targets, nodes: Vec<Node>, args: &Args) -> Result<(), Failure> {
-    targets.known_nodes = nodes.len();
+fn select_nodes(targets: &mut Targets, nodes: Vec<Node>, args: &Args) -> Result<(), Failure> {
+    targets.total_nodes = nodes.len();
     match args.node_id.as_str() {
         "" | "none" => {}
         "all" => {
@@ -128,10 +133,10 @@ fn choose_nodes(targets: &mut Targets, nodes: Vec<Node>, args: &Args) -> Result<
             for node in nodes.into_iter().filter(|node| args.node_class.is_empty() || node.class == args.node_class) {
                 if node.status == "down" || node.status == "disconnected" {
                     targets.skipped.push(format!("node {}: it is {}", node.id, node.status));
-                } else if args.max_nodes > 0 && targets.nodes.len() >= args.max_nodes {
+                } else if args.max_nodes > 0 && targets.selected_nodes.len() >= args.max_nodes {
                     over_limit += 1;
                 } else {
-                    targets.nodes.push(node);
+                    targets.selected_nodes.push(node);
                 }
             }
             if over_limit > 0 {
@@ -139,20 +144,20 @@ fn choose_nodes(targets: &mut Targets, nodes: Vec<Node>, args: &Args) -> Result<
             }
         }
         list => {
-            let words: Vec<&str> = list.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
-            for word in &words {
-                match nodes.iter().filter(|node| node.id.starts_with(word)).count() {
-                    0 => return Err(Failure::new(format!("No node(s) with prefix \"{word}\" found"))),
+            let prefixes: Vec<&str> = list.split(',').map(str::trim).filter(|prefix| !prefix.is_empty()).collect();
+            for prefix in &prefixes {
+                match nodes.iter().filter(|node| node.id.starts_with(prefix)).count() {
+                    0 => return Err(Failure::new(format!("No node(s) with prefix \"{prefix}\" found"))),
                     1 => {}
                     count => {
                         return Err(Failure::new(format!(
-                            "Prefix \"{word}\" matched {count} nodes: use a longer prefix"
+                            "Prefix \"{prefix}\" matched {count} nodes: use a longer prefix"
                         )));
                     }
                 }
             }
-            targets.nodes =
-                nodes.into_iter().filter(|node| words.iter().any(|word| node.id.starts_with(word))).collect();
+            targets.selected_nodes =
+                nodes.into_iter().filter(|node| prefixes.iter().any(|prefix| node.id.starts_with(prefix))).collect();
         }
     }
     Ok(())
@@ -166,55 +171,64 @@ mod tests {
     use super::*;
 
     #[derive(Debug, clap::Parser)]
-    struct Words {
+    struct TestCli {
         #[command(flatten)]
         args: Args,
     }
 
-    fn args(words: &[&str]) -> Args {
-        Words::try_parse_from(std::iter::once("debug").chain(words.iter().copied())).unwrap().args
+    fn args(argv: &[&str]) -> Args {
+        TestCli::try_parse_from(std::iter::once("debug").chain(argv.iter().copied())).unwrap().args
     }
 
-    fn check(words: &[&str]) -> Result<Targets, String> {
-        let reported = json!({ "Members": [
+    fn select_from_fixture(argv: &[&str]) -> Result<Targets, String> {
+        let members_json = json!({ "Members": [
             { "Name": "a.global", "Status": "alive", "Tags": { "region": "global", "id": "1" } },
             { "Name": "b.global", "Status": "failed", "Tags": { "region": "global", "id": "2" } },
             { "Name": "c.west", "Status": "alive", "Tags": { "region": "west", "id": "3" } },
         ]});
-        let list = json!([
+        let nodes_json = json!([
             { "ID": "aa11", "NodeClass": "big", "Status": "ready" },
             { "ID": "aa22", "NodeClass": "", "Status": "ready" },
             { "ID": "bb33", "NodeClass": "", "Status": "down" },
         ]);
-        let (args, mut targets) = (args(words), Targets::default());
-        choose_servers(&mut targets, &members(&reported), &args.server_id, "global")
+        let (args, mut targets) = (args(argv), Targets::default());
+        select_servers(&mut targets, &parse_members(&members_json), &args.server_id, "global")
             .map_err(|failure| failure.message)?;
-        choose_nodes(&mut targets, nodes(&list), &args).map_err(|failure| failure.message)?;
+        select_nodes(&mut targets, parse_nodes(&nodes_json), &args).map_err(|failure| failure.message)?;
         Ok(targets)
     }
 
     fn ids(targets: &Targets) -> Vec<&str> {
-        targets.nodes.iter().map(|node| node.id.as_str()).collect()
+        targets.selected_nodes.iter().map(|node| node.id.as_str()).collect()
     }
 
     #[test]
     fn unreachable_agents_are_skipped() {
-        let all = check(&[]).unwrap();
-        assert_eq!((all.servers.as_slice(), ids(&all)), (&["a.global".to_owned()][..], vec!["aa11", "aa22"]));
-        assert_eq!(all.skipped.len(), 3, "{:?}", all.skipped);
-        let few = check(&["--max-nodes", "1"]).unwrap();
-        assert_eq!(ids(&few), ["aa11"]);
-        assert!(few.skipped.iter().any(|text| text == "1 more nodes: -max-nodes is 1"), "{:?}", few.skipped);
-        assert_eq!(ids(&check(&["--node-class", "big"]).unwrap()), ["aa11"]);
+        let targets = select_from_fixture(&[]).unwrap();
+        assert_eq!(
+            (targets.selected_servers.as_slice(), ids(&targets)),
+            (&["a.global".to_owned()][..], vec!["aa11", "aa22"])
+        );
+        assert_eq!(targets.skipped.len(), 3, "{:?}", targets.skipped);
+        let limited = select_from_fixture(&["--max-nodes", "1"]).unwrap();
+        assert_eq!(ids(&limited), ["aa11"]);
+        assert!(limited.skipped.iter().any(|text| text == "1 more nodes: -max-nodes is 1"), "{:?}", limited.skipped);
+        assert_eq!(ids(&select_from_fixture(&["--node-class", "big"]).unwrap()), ["aa11"]);
     }
 
     #[test]
     fn named_agents_are_selected_and_unknown_ones_reported() {
-        let named = check(&["--server-id", "b", "--node-id", "bb,aa2"]).unwrap();
-        assert_eq!((named.servers.as_slice(), ids(&named)), (&["b.global".to_owned()][..], vec!["aa22", "bb33"]));
-        assert_eq!(check(&["--server-id", "leader", "--node-id", "none"]).unwrap().servers, ["leader"]);
-        assert!(check(&["--server-id", "x"]).err().unwrap().contains("unknown server \"x\""));
-        assert_eq!(check(&["--node-id", "zz"]).err().unwrap(), "No node(s) with prefix \"zz\" found");
-        assert!(check(&["--node-id", "aa"]).err().unwrap().contains("matched 2 nodes"));
+        let named = select_from_fixture(&["--server-id", "b", "--node-id", "bb,aa2"]).unwrap();
+        assert_eq!(
+            (named.selected_servers.as_slice(), ids(&named)),
+            (&["b.global".to_owned()][..], vec!["aa22", "bb33"])
+        );
+        assert_eq!(
+            select_from_fixture(&["--server-id", "leader", "--node-id", "none"]).unwrap().selected_servers,
+            ["leader"]
+        );
+        assert!(select_from_fixture(&["--server-id", "x"]).err().unwrap().contains("unknown server \"x\""));
+        assert_eq!(select_from_fixture(&["--node-id", "zz"]).err().unwrap(), "No node(s) with prefix \"zz\" found");
+        assert!(select_from_fixture(&["--node-id", "aa"]).err().unwrap().contains("matched 2 nodes"));
     }
 }

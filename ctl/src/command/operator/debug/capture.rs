@@ -17,7 +17,7 @@ use super::directory::{CaptureDir, WriteError, path_component};
 use super::mask;
 use super::progress::Progress;
 use crate::cli::VERSION;
-use crate::failure::chain;
+use crate::failure::format_error_chain;
 
 /// The timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,7 +32,7 @@ const MAX_JOBS: usize = 500;
 const MAX_LOG_BYTES: usize = 64 << 20;
 
 /// The lists that are captured at each interval, as file name and API path.
-const LISTS: &[(&str, &str)] = &[
+const LIST_ENDPOINTS: &[(&str, &str)] = &[
     ("allocations", "/v1/allocations"),
     ("deployments", "/v1/deployments"),
     ("evaluations", "/v1/evaluations"),
@@ -40,7 +40,7 @@ const LISTS: &[(&str, &str)] = &[
     ("nodes", "/v1/nodes"),
 ];
 /// The cluster data that is captured once, as file name and API path.
-const CLUSTER: &[(&str, &str)] = &[
+const CLUSTER_ENDPOINTS: &[(&str, &str)] = &[
     ("agent-self", "/v1/agent/self"),
     ("autopilot-configuration", "/v1/operator/autopilot/configuration"),
     ("leader", "/v1/status/leader"),
@@ -68,9 +68,9 @@ pub(super) struct Capture {
     stale: bool,
     directory: CaptureDir,
     pub(super) progress: Progress,
-    missing: RefCell<Vec<Value>>,
-    files: Cell<usize>,
-    masked: Cell<usize>,
+    failed_requests: RefCell<Vec<Value>>,
+    file_count: Cell<usize>,
+    masked_count: Cell<usize>,
     /// The first write error.
     write_error: RefCell<Option<WriteError>>,
 }
@@ -89,9 +89,9 @@ impl Capture {
             stale,
             directory,
             progress,
-            missing: RefCell::default(),
-            files: Cell::new(0),
-            masked: Cell::new(0),
+            failed_requests: RefCell::default(),
+            file_count: Cell::new(0),
+            masked_count: Cell::new(0),
             write_error: RefCell::default(),
         }
     }
@@ -99,30 +99,37 @@ impl Capture {
     /// Captures everything until the duration has elapsed.
     pub(super) async fn capture_all(&self, targets: &Targets, options: &CaptureOptions, start: Instant) {
         let deadline = start + options.duration;
-        let servers = targets.servers.iter().map(|name| Agent {
+        let servers = targets.selected_servers.iter().map(|name| Agent {
             parameter: "server_id",
             name,
             directory: format!("server/{}", path_component(name)),
         });
-        let nodes = targets.nodes.iter().map(|node| Agent {
+        let nodes = targets.selected_nodes.iter().map(|node| Agent {
             parameter: "node_id",
             name: &node.id,
             directory: format!("client/{}", path_component(&node.id)),
         });
         let agents: Vec<Agent<'_>> = servers.chain(nodes).collect();
-        let once = async {
-            self.cluster().await;
-            for_each_concurrent(&agents, |agent| self.agent_info(agent)).await;
-            self.jobs().await;
+        let one_time_captures = async {
+            self.capture_cluster().await;
+            for_each_concurrent(&agents, |agent| self.capture_agent_info(agent)).await;
+            self.capture_jobs().await;
         };
         // Every agent's log is followed at the same time, however many there are.
-        let logs =
-            futures_util::future::join_all(agents.iter().map(|agent| self.log(agent, &options.log_level, deadline)));
-        let work =
-            async { tokio::join!(once, logs, self.events(options, deadline), self.intervals(&agents, options, start)) };
+        let logs = futures_util::future::join_all(
+            agents.iter().map(|agent| self.capture_log(agent, &options.log_level, deadline)),
+        );
+        let work = async {
+            tokio::join!(
+                one_time_captures,
+                logs,
+                self.capture_events(options, deadline),
+                self.capture_intervals(&agents, options, start)
+            )
+        };
         let report_progress = async {
             loop {
-                self.progress.status(start.elapsed(), options.duration, self.files.get());
+                self.progress.draw_status(start.elapsed(), options.duration, self.file_count.get());
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         };
@@ -137,39 +144,49 @@ impl Capture {
         if let Some(write_error) = self.write_error.into_inner() {
             return Err(write_error);
         }
-        let missing = self.missing.into_inner();
-        let (failed_requests, files) = (missing.len(), self.files.get());
+        let failures = self.failed_requests.into_inner();
+        let (failure_count, files) = (failures.len(), self.file_count.get());
         index["Files"] = files.into();
-        index["Masked"] = self.masked.get().into();
-        index["Missing"] = missing.into();
-        self.directory.write("index.json", pretty(&index).as_bytes())?;
-        Ok((self.directory, failed_requests, files))
+        index["Masked"] = self.masked_count.get().into();
+        index["Missing"] = failures.into();
+        self.directory.write("index.json", pretty_json(&index).as_bytes())?;
+        Ok((self.directory, failure_count, files))
     }
 
-    async fn cluster(&self) {
+    async fn capture_cluster(&self) {
         self.save_json("cluster/version.json", json!({ "nomadctl": VERSION }));
-        for (file, path) in CLUSTER {
+        for (file, path) in CLUSTER_ENDPOINTS {
             self.fetch(&format!("cluster/{file}.json"), path, &[]).await;
         }
     }
 
     /// Captures the agent data that rarely changes.
-    async fn agent_info(&self, agent: &Agent<'_>) {
+    async fn capture_agent_info(&self, agent: &Agent<'_>) {
         let Agent { parameter, name, directory } = agent;
         let agent_query = [(*parameter, *name)];
-        for what in ["self", "host", "health"] {
-            self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &agent_query).await;
+        for endpoint in ["self", "host", "health"] {
+            self.fetch(&format!("{directory}/agent-{endpoint}.json"), &format!("/v1/agent/{endpoint}"), &agent_query)
+                .await;
         }
         if *parameter == "server_id" {
-            for what in ["members", "schedulers"] {
-                self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &agent_query).await;
+            for endpoint in ["members", "schedulers"] {
+                self.fetch(
+                    &format!("{directory}/agent-{endpoint}.json"),
+                    &format!("/v1/agent/{endpoint}"),
+                    &agent_query,
+                )
+                .await;
             }
         } else {
-            self.fetch(&format!("{directory}/node.json"), &format!("/v1/node/{}", nomadd_api::segment(name)), &[])
-                .await;
-            self.list(
+            self.fetch(
+                &format!("{directory}/node.json"),
+                &format!("/v1/node/{}", nomadd_api::encode_path_segment(name)),
+                &[],
+            )
+            .await;
+            self.fetch_list(
                 &format!("{directory}/allocations.json"),
-                &format!("/v1/node/{}/allocations", nomadd_api::segment(name)),
+                &format!("/v1/node/{}/allocations", nomadd_api::encode_path_segment(name)),
                 "",
             )
             .await;
@@ -177,7 +194,7 @@ impl Capture {
     }
 
     /// Captures the job specifications, with secrets masked.
-    async fn jobs(&self) {
+    async fn capture_jobs(&self) {
         let request = Request::get("/v1/jobs")
             .query("namespace", &self.namespace)
             .query("per_page", MAX_JOBS + 1)
@@ -186,16 +203,16 @@ impl Capture {
         let Ok(Ok(response)) = tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await else {
             return;
         };
-        let word = |stub: &Value, name: &str| stub[name].as_str().unwrap_or_default().to_owned();
+        let field = |stub: &Value, name: &str| stub[name].as_str().unwrap_or_default().to_owned();
         let stubs: Vec<(String, String)> = response
             .value
             .as_array()
             .into_iter()
             .flatten()
-            .map(|stub| (word(stub, "Namespace"), word(stub, "ID")))
+            .map(|stub| (field(stub, "Namespace"), field(stub, "ID")))
             .collect();
         if stubs.len() > MAX_JOBS {
-            self.record_missing(
+            self.record_failed_request(
                 "cluster/jobs",
                 "GET /v1/jobs",
                 &format!("only the first {MAX_JOBS} jobs are captured in full"),
@@ -203,20 +220,21 @@ impl Capture {
         }
         for_each_concurrent(&stubs[..stubs.len().min(MAX_JOBS)], async |(namespace, id): &(String, String)| {
             let file = format!("cluster/jobs/{}/{}.json", path_component(namespace), path_component(id));
-            self.fetch(&file, &format!("/v1/job/{}", nomadd_api::segment(id)), &[("namespace", namespace)]).await;
+            self.fetch(&file, &format!("/v1/job/{}", nomadd_api::encode_path_segment(id)), &[("namespace", namespace)])
+                .await;
         })
         .await;
     }
 
     /// Captures lists, metrics and tasks at each interval.
-    async fn intervals(&self, agents: &[Agent<'_>], options: &CaptureOptions, start: Instant) {
+    async fn capture_intervals(&self, agents: &[Agent<'_>], options: &CaptureOptions, start: Instant) {
         let count = (options.duration.as_nanos() / options.interval.as_nanos().max(1)).max(1);
         for round in 0..u32::try_from(count).unwrap_or(u32::MAX) {
             tokio::time::sleep_until(start + options.interval * round).await;
             let directory = format!("interval/{round:04}");
-            self.progress.line(&format!("Capture interval {round:04}"));
-            for (file, path) in LISTS {
-                self.list(&format!("{directory}/{file}.json"), path, &self.namespace).await;
+            self.progress.print_line(&format!("Capture interval {round:04}"));
+            for (file, path) in LIST_ENDPOINTS {
+                self.fetch_list(&format!("{directory}/{file}.json"), path, &self.namespace).await;
             }
             self.fetch(&format!("{directory}/autopilot-health.json"), "/v1/operator/autopilot/health", &[]).await;
             self.fetch(&format!("{directory}/raft-configuration.json"), "/v1/operator/raft/configuration", &[]).await;
@@ -236,20 +254,20 @@ impl Capture {
         tokio::time::sleep_until(start + options.duration).await;
     }
 
-    async fn log(&self, agent: &Agent<'_>, level: &str, deadline: Instant) {
+    async fn capture_log(&self, agent: &Agent<'_>, level: &str, deadline: Instant) {
         let request = Request::get("/v1/agent/monitor")
             .query("plain", "true")
             .query("log_level", level)
             .query(agent.parameter, agent.name);
         let request_line = format!("GET /v1/agent/monitor?{}={}", agent.parameter, agent.name);
-        self.follow(&format!("{}/monitor.log", agent.directory), &request_line, request, deadline, |line| {
-            let (clean, count) = mask::text(&line).unwrap_or((line, 0));
-            Some((clean, count))
+        self.save_stream(&format!("{}/monitor.log", agent.directory), &request_line, request, deadline, |line| {
+            let (masked_line, count) = mask::mask_text(&line).unwrap_or((line, 0));
+            Some((masked_line, count))
         })
         .await;
     }
 
-    async fn events(&self, options: &CaptureOptions, deadline: Instant) {
+    async fn capture_events(&self, options: &CaptureOptions, deadline: Instant) {
         if options.topics.is_empty() {
             return;
         }
@@ -258,47 +276,47 @@ impl Capture {
         for topic in &options.topics {
             request = request.query("topic", topic);
         }
-        self.follow("cluster/eventstream.json", "GET /v1/event/stream", request, deadline, |line| {
+        self.save_stream("cluster/eventstream.json", "GET /v1/event/stream", request, deadline, |line| {
             let mut event: Value = serde_json::from_str(&line).ok()?;
             let is_heartbeat = event.as_object().is_some_and(serde_json::Map::is_empty);
-            let count = mask::value(&mut event);
+            let count = mask::mask_json(&mut event);
             (!is_heartbeat).then(|| (event.to_string(), count))
         })
         .await;
     }
 
     /// Saves the lines of a stream until the deadline.
-    async fn follow(
+    async fn save_stream(
         &self,
         file: &str,
         request_line: &str,
         request: Request,
         deadline: Instant,
-        clean: impl Fn(String) -> Option<(String, usize)>,
+        mask_line: impl Fn(String) -> Option<(String, usize)>,
     ) {
-        let mut out = match self.directory.file(file) {
+        let mut out = match self.directory.create_file(file) {
             Ok(out) => out,
             Err(error) => return self.record_write_error(error),
         };
-        self.files.set(self.files.get() + 1);
+        self.file_count.set(self.file_count.get() + 1);
         let (mut bytes_written, mut masked) = (0, 0);
-        let following = async {
-            let mut lines = self.client.lines(request).await.map_err(|error| chain(&error))?;
-            while let Some(line) = lines.next().await.map_err(|error| chain(&error))? {
-                let Some((line, count)) = clean(line) else { continue };
-                let line = format!("{}\n", self.without_token(line));
+        let copy_lines = async {
+            let mut lines = self.client.lines(request).await.map_err(|error| format_error_chain(&error))?;
+            while let Some(line) = lines.next().await.map_err(|error| format_error_chain(&error))? {
+                let Some((line, count)) = mask_line(line) else { continue };
+                let line = format!("{}\n", self.mask_token(line));
                 (bytes_written, masked) = (bytes_written + line.len(), masked + count);
-                out.write_all(line.as_bytes()).map_err(|error| chain(&error))?;
+                out.write_all(line.as_bytes()).map_err(|error| format_error_chain(&error))?;
                 if bytes_written > MAX_LOG_BYTES {
                     return Err(format!("only the first {} MiB are captured", MAX_LOG_BYTES >> 20));
                 }
             }
             Err::<(), _>("the stream ended before the capture did".to_owned())
         };
-        if let Ok(Err(reason)) = tokio::time::timeout_at(deadline, following).await {
-            self.record_missing(file, request_line, &reason);
+        if let Ok(Err(reason)) = tokio::time::timeout_at(deadline, copy_lines).await {
+            self.record_failed_request(file, request_line, &reason);
         }
-        self.masked.set(self.masked.get() + masked);
+        self.masked_count.set(self.masked_count.get() + masked);
     }
 
     fn stale(&self) -> &'static str {
@@ -314,23 +332,23 @@ impl Capture {
         match tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await {
             Ok(Ok(response)) => self.save_json(file, response.value),
             Ok(Err(error)) if let Some(health) = unhealthy_report(&error) => self.save_json(file, health),
-            failed => {
+            result => {
                 let request_line: Vec<String> =
                     parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 let request_line =
                     format!("GET {path}{}{}", if request_line.is_empty() { "" } else { "?" }, request_line.join("&"));
-                self.record_missing(
+                self.record_failed_request(
                     file,
                     &request_line,
-                    &describe_error(failed.map(|response| response.map(drop)), path),
+                    &describe_error(result.map(|response| response.map(drop)), path),
                 );
             }
         }
     }
 
     /// Fetches a list page by page and saves it.
-    async fn list(&self, file: &str, path: &str, namespace: &str) {
-        let (mut all, mut token) = (Vec::new(), String::new());
+    async fn fetch_list(&self, file: &str, path: &str, namespace: &str) {
+        let (mut entries, mut token) = (Vec::new(), String::new());
         for _ in 0..MAX_PAGES {
             let request = Request::get(path)
                 .query("namespace", namespace)
@@ -340,15 +358,15 @@ impl Capture {
             match tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await {
                 Ok(Ok(mut response)) => {
                     if let Some(items) = response.value.as_array_mut() {
-                        all.append(items);
+                        entries.append(items);
                     }
                     token = response.meta.next_token;
                 }
-                failed => {
-                    return self.record_missing(
+                result => {
+                    return self.record_failed_request(
                         file,
                         &format!("GET {path}"),
-                        &describe_error(failed.map(|response| response.map(drop)), path),
+                        &describe_error(result.map(|response| response.map(drop)), path),
                     );
                 }
             }
@@ -357,35 +375,39 @@ impl Capture {
             }
         }
         if !token.is_empty() {
-            self.record_missing(file, &format!("GET {path}"), &format!("only the first {} are captured", all.len()));
+            self.record_failed_request(
+                file,
+                &format!("GET {path}"),
+                &format!("only the first {} are captured", entries.len()),
+            );
         }
-        self.save_json(file, Value::Array(all));
+        self.save_json(file, Value::Array(entries));
     }
 
     fn save_json(&self, file: &str, mut value: Value) {
-        self.masked.set(self.masked.get() + mask::value(&mut value));
-        match self.directory.write(file, self.without_token(pretty(&value)).as_bytes()) {
+        self.masked_count.set(self.masked_count.get() + mask::mask_json(&mut value));
+        match self.directory.write(file, self.mask_token(pretty_json(&value)).as_bytes()) {
             Ok(()) => {
-                self.files.set(self.files.get() + 1);
-                self.progress.detail(file);
+                self.file_count.set(self.file_count.get() + 1);
+                self.progress.print_verbose(file);
             }
             Err(error) => self.record_write_error(error),
         }
     }
 
     /// Masks the caller's own token. Agents should never return it, so this is a safeguard.
-    fn without_token(&self, text: String) -> String {
+    fn mask_token(&self, text: String) -> String {
         match self.client.token.as_str() {
             token if token.len() >= 8 && text.contains(token) => text.replace(token, mask::MASKED),
             _ => text,
         }
     }
 
-    fn record_missing(&self, file: &str, request_line: &str, reason: &str) {
-        self.progress.detail(&format!("{file}: {reason}"));
-        self.missing
+    fn record_failed_request(&self, file: &str, request_line: &str, reason: &str) {
+        self.progress.print_verbose(&format!("{file}: {reason}"));
+        self.failed_requests
             .borrow_mut()
-            .push(json!({ "File": file, "Request": request_line, "Error": self.without_token(reason.to_owned()) }));
+            .push(json!({ "File": file, "Request": request_line, "Error": self.mask_token(reason.to_owned()) }));
     }
 
     fn record_write_error(&self, error: WriteError) {
@@ -398,19 +420,19 @@ async fn for_each_concurrent<'a, T, F: Future<Output = ()>>(items: &'a [T], task
     stream::iter(items).map(task).buffer_unordered(MAX_CONCURRENT_REQUESTS).for_each(|()| async {}).await;
 }
 
-fn pretty(value: &Value) -> String {
+fn pretty_json(value: &Value) -> String {
     // Formatting a JSON value cannot fail.
     format!("{value:#}\n")
 }
 
 /// Describes a failed request, with advice if there is any.
-fn describe_error(failed: Result<Result<(), nomadd_api::ApiError>, tokio::time::error::Elapsed>, path: &str) -> String {
-    match failed {
+fn describe_error(result: Result<Result<(), nomadd_api::ApiError>, tokio::time::error::Elapsed>, path: &str) -> String {
+    match result {
         Ok(Ok(())) => String::new(),
         Err(_) => format!("no response within {} s", REQUEST_TIMEOUT.as_secs()),
         Ok(Err(error)) if error.status() == Some(403) && path == "/v1/agent/host" => {
-            format!("{}: set enable_debug = true for the agent", chain(&error))
+            format!("{}: set enable_debug = true for the agent", format_error_chain(&error))
         }
-        Ok(Err(error)) => chain(&error),
+        Ok(Err(error)) => format_error_chain(&error),
     }
 }

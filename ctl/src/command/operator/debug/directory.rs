@@ -34,9 +34,9 @@ impl CaptureDir {
         let (root, temporary) = match parent {
             Some(parent) => (parent.join(name), None),
             None => {
-                let created = TempDir::with_prefix("nomad-debug-");
-                let created = created.map_err(|error| WriteError { path: std::env::temp_dir(), error })?;
-                (created.path().join(name), Some(created))
+                let temp_dir = TempDir::with_prefix("nomad-debug-");
+                let temp_dir = temp_dir.map_err(|error| WriteError { path: std::env::temp_dir(), error })?;
+                (temp_dir.path().join(name), Some(temp_dir))
             }
         };
         // Never add to an existing capture.
@@ -59,7 +59,7 @@ impl CaptureDir {
     }
 
     /// Creates a file. `name` may contain slashes.
-    pub(super) fn file(&self, name: &str) -> Result<File, WriteError> {
+    pub(super) fn create_file(&self, name: &str) -> Result<File, WriteError> {
         let path = self.root.join(name);
         self.create_dirs(path.parent().unwrap_or(&self.root))?;
         create_private(&path)
@@ -67,8 +67,8 @@ impl CaptureDir {
 
     /// Writes a new file.
     pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<(), WriteError> {
-        let written = self.file(name)?.write_all(bytes);
-        written.map_err(|error| WriteError { path: self.root.join(name), error })
+        let result = self.create_file(name)?.write_all(bytes);
+        result.map_err(|error| WriteError { path: self.root.join(name), error })
     }
 
     /// Packs the directory into `NAME.tar.gz` in the current directory. The name appears only once the archive is
@@ -100,7 +100,7 @@ impl CaptureDir {
 
 /// Makes a name safe as one path component, by percent-encoding separators and shell metacharacters.
 pub(super) fn path_component(name: &str) -> String {
-    match nomadd_api::segment(name) {
+    match nomadd_api::encode_path_segment(name) {
         dots if dots.trim_matches('.').is_empty() => format!("_{dots}"),
         part => part,
     }

@@ -53,13 +53,13 @@ const TOKEN_PREFIXES: [&str; 3] = ["eyJ", "hvs.", "hvb."];
 /// A shorter word with such a prefix is not a token.
 const MIN_TOKEN_BYTES: usize = 24;
 
-fn is_secret(name: &str) -> bool {
+fn is_secret_name(name: &str) -> bool {
     let name = name.to_lowercase();
-    SECRET_NAME_PARTS.iter().any(|word| name.contains(word))
+    SECRET_NAME_PARTS.iter().any(|part| name.contains(part))
 }
 
 /// Masks the secrets in a JSON value, and returns their number.
-pub(super) fn value(value: &mut Value) -> usize {
+pub(super) fn mask_json(value: &mut Value) -> usize {
     match value {
         Value::String(text) => mask_in_place(text),
         Value::Array(items) => {
@@ -68,8 +68,8 @@ pub(super) fn value(value: &mut Value) -> usize {
             for item in items {
                 // `-password` and its value may be two arguments.
                 let is_secret_flag =
-                    item.as_str().is_some_and(|word| word.starts_with('-') && !word.contains('=') && is_secret(word));
-                count += if follows_secret_flag && !is_secret_flag { hide(item) } else { self::value(item) };
+                    item.as_str().is_some_and(|arg| arg.starts_with('-') && !arg.contains('=') && is_secret_name(arg));
+                count += if follows_secret_flag && !is_secret_flag { mask_all_strings(item) } else { mask_json(item) };
                 follows_secret_flag = is_secret_flag;
             }
             count
@@ -77,12 +77,14 @@ pub(super) fn value(value: &mut Value) -> usize {
         Value::Object(fields) => {
             let mut count = 0;
             for (name, field) in fields {
-                let lower = name.to_lowercase();
-                let payload = lower == "payload" && field.is_string();
+                let lowercase_name = name.to_lowercase();
+                let is_payload = lowercase_name == "payload" && field.is_string();
                 count += match field {
-                    Value::String(text) if lower == "gettersource" => mask_in_place(text) + mask_query(text),
-                    field if payload || MASKED_FIELDS.contains(&lower.as_str()) || is_secret(name) => hide(field),
-                    field => self::value(field),
+                    Value::String(text) if lowercase_name == "gettersource" => mask_in_place(text) + mask_query(text),
+                    field if is_payload || MASKED_FIELDS.contains(&lowercase_name.as_str()) || is_secret_name(name) => {
+                        mask_all_strings(field)
+                    }
+                    field => mask_json(field),
                 };
             }
             count
@@ -92,14 +94,14 @@ pub(super) fn value(value: &mut Value) -> usize {
 }
 
 /// Masks every string in a value.
-fn hide(value: &mut Value) -> usize {
+fn mask_all_strings(value: &mut Value) -> usize {
     match value {
         Value::String(text) if !text.is_empty() => {
             *text = MASKED.to_owned();
             1
         }
-        Value::Array(items) => items.iter_mut().map(hide).sum(),
-        Value::Object(fields) => fields.values_mut().map(hide).sum(),
+        Value::Array(items) => items.iter_mut().map(mask_all_strings).sum(),
+        Value::Object(fields) => fields.values_mut().map(mask_all_strings).sum(),
         _ => 0,
     }
 }
@@ -113,9 +115,9 @@ fn mask_query(source: &mut String) -> usize {
 }
 
 fn mask_in_place(text: &mut String) -> usize {
-    match self::text(text) {
-        Some((clean, count)) => {
-            *text = clean;
+    match mask_text(text) {
+        Some((masked, count)) => {
+            *text = masked;
             count
         }
         None => 0,
@@ -123,7 +125,7 @@ fn mask_in_place(text: &mut String) -> usize {
 }
 
 /// Masks the secrets that patterns find in a text. Returns the new text and their number, or `None` if there are none.
-pub(super) fn text(text: &str) -> Option<(String, usize)> {
+pub(super) fn mask_text(text: &str) -> Option<(String, usize)> {
     if !text.contains('=')
         && !text.contains('@')
         && !text.contains("earer ")
@@ -132,21 +134,21 @@ pub(super) fn text(text: &str) -> Option<(String, usize)> {
         return None;
     }
     let is_separator = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ';' | '&' | ',' | '?' | '<' | '>');
-    let (mut clean, mut count, mut follows_bearer) = (String::with_capacity(text.len()), 0, false);
+    let (mut masked, mut count, mut follows_bearer) = (String::with_capacity(text.len()), 0, false);
     for word in text.split_inclusive(is_separator) {
         let end = word.len() - word.chars().next_back().filter(|c| is_separator(*c)).map_or(0, char::len_utf8);
         let (word, separator) = word.split_at(end);
         let replacement = match word.split_once('=') {
-            Some((name, value)) if !value.is_empty() && is_secret(name) => Some(format!("{name}={MASKED}")),
+            Some((name, value)) if !value.is_empty() && is_secret_name(name) => Some(format!("{name}={MASKED}")),
             _ if follows_bearer && !word.is_empty() => Some(MASKED.to_owned()),
             _ => mask_credentials(word).or_else(|| mask_token(word)),
         };
         follows_bearer = if word.is_empty() { follows_bearer } else { word.eq_ignore_ascii_case("bearer") };
         count += usize::from(replacement.is_some());
-        clean.push_str(replacement.as_deref().unwrap_or(word));
-        clean.push_str(separator);
+        masked.push_str(replacement.as_deref().unwrap_or(word));
+        masked.push_str(separator);
     }
-    (count > 0).then_some((clean, count))
+    (count > 0).then_some((masked, count))
 }
 
 /// Masks the JWT or Vault token at the end of a word.
@@ -171,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_of_jobs_and_agents_are_masked_and_the_rest_stays() {
+    fn masks_job_and_agent_secrets_and_preserves_other_fields() {
         let mut job = json!({
             "ID": "web", "Payload": "aGk=", "Meta": { "owner": "ops", "api_token": "s1" },
             "TaskGroups": [{ "Tasks": [{
@@ -183,11 +185,11 @@ mod tests {
                 "Services": [{ "Checks": [{ "Header": { "X": ["s11"] }, "Path": "/health" }] }],
             }] }],
         });
-        let count = value(&mut job);
-        let shown = job.to_string();
+        let count = mask_json(&mut job);
+        let serialized = job.to_string();
         for secret in 1..=11 {
             for end in ["\"", "@", "}", " "] {
-                assert!(!shown.contains(&format!("s{secret}{end}")), "s{secret}: {shown}");
+                assert!(!serialized.contains(&format!("s{secret}{end}")), "s{secret}: {serialized}");
             }
         }
         assert!(count >= 11, "{count}");
@@ -202,10 +204,10 @@ mod tests {
         assert_eq!(task["Services"][0]["Checks"][0]["Path"], "/health");
         assert_eq!((&job["Meta"]["owner"], &task["Config"]["command"]), (&json!("ops"), &json!("/bin/app")));
         let mut event = json!({ "Topic": "Job", "Payload": { "Job": { "ID": "web", "Payload": "aGk=" } } });
-        value(&mut event);
+        mask_json(&mut event);
         assert_eq!(event["Payload"]["Job"], json!({ "ID": "web", "Payload": MASKED }));
         let mut agent = json!({ "ACL": { "ReplicationToken": "x", "TokenTTL": 30 }, "Server": { "EncryptKey": "" }, "TLSConfig": { "KeyFile": "/k" } });
-        value(&mut agent);
+        mask_json(&mut agent);
         assert_eq!(
             agent,
             json!({ "ACL": { "ReplicationToken": MASKED, "TokenTTL": 30 }, "Server": { "EncryptKey": "" }, "TLSConfig": { "KeyFile": "/k" } })
@@ -213,9 +215,9 @@ mod tests {
     }
 
     #[test]
-    fn secrets_in_texts_are_found_by_their_form() {
-        let check = |given: &str, expected: &str| {
-            assert_eq!(text(given).map_or(given.to_owned(), |(clean, _)| clean), expected, "{given}");
+    fn masks_secrets_in_text_by_pattern() {
+        let check = |input: &str, expected: &str| {
+            assert_eq!(mask_text(input).map_or(input.to_owned(), |(masked, _)| masked), expected, "{input}");
         };
         check("export DB_PASSWORD=x; run -a=b", "export DB_PASSWORD=<masked>; run -a=b");
         check("GET postgres://u:p@db/x failed", "GET postgres://<masked>@db/x failed");

@@ -5,37 +5,37 @@ use std::time::Duration;
 
 /// The progress printer.
 pub(super) struct Progress {
-    terminal: bool,
+    is_terminal: bool,
     verbose: bool,
 }
 
 impl Progress {
     /// Creates a printer. The status line is drawn only on a terminal.
-    pub(super) fn new(terminal: bool, verbose: bool) -> Self {
-        Self { terminal, verbose }
+    pub(super) fn new(is_terminal: bool, verbose: bool) -> Self {
+        Self { is_terminal, verbose }
     }
     /// Prints a line.
-    pub(super) fn line(&self, text: &str) {
+    pub(super) fn print_line(&self, text: &str) {
         self.clear();
         println!("    {}", crate::text::printable(text));
     }
     /// Prints a line with `-verbose` only.
-    pub(super) fn detail(&self, text: &str) {
+    pub(super) fn print_verbose(&self, text: &str) {
         if self.verbose {
-            self.line(text);
+            self.print_line(text);
         }
     }
     /// Redraws the status line.
-    pub(super) fn status(&self, elapsed: Duration, total: Duration, files: usize) {
-        if self.terminal {
+    pub(super) fn draw_status(&self, elapsed: Duration, total: Duration, files: usize) {
+        if self.is_terminal {
             print!("\r\u{1b}[K    {}s of {}s, {files} files", elapsed.as_secs(), total.as_secs());
             // The status line is cosmetic, so errors are ignored.
-            let _shown = std::io::stdout().flush();
+            let _best_effort = std::io::stdout().flush();
         }
     }
     /// Erases the status line.
     pub(super) fn clear(&self) {
-        if self.terminal {
+        if self.is_terminal {
             print!("\r\u{1b}[K");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::certificate::{self, Access, Subject};
+use crate::certificate::{self, FileAccess, Subject};
 use crate::failure::{CommandResult, Failure};
 
 /// Arguments of `tls ca create`.
@@ -59,17 +59,17 @@ pub fn run(args: Args) -> CommandResult {
     }
     let certificate_file = format!("{}-agent-ca.pem", args.domain);
     let key_file = format!("{}-agent-ca-key.pem", args.domain);
-    for (what, file) in [("certificate", &certificate_file), ("key", &key_file)] {
+    for (file_kind, file) in [("certificate", &certificate_file), ("key", &key_file)] {
         if Path::new(file).exists() {
-            return Err(Failure::new(format!("CA {what} file '{file}' already exists")));
+            return Err(Failure::new(format!("CA {file_kind} file '{file}' already exists")));
         }
     }
-    let mut permitted = Vec::new();
+    let mut permitted_domains = Vec::new();
     if args.name_constraint {
-        permitted = vec![args.domain, "localhost".to_owned(), "nomad".to_owned()];
-        permitted.extend(args.additional_domain);
+        permitted_domains = vec![args.domain, "localhost".to_owned(), "nomad".to_owned()];
+        permitted_domains.extend(args.additional_domain);
     }
-    let others = [
+    let attributes = [
         ("C", args.country),
         ("ST", args.province),
         ("L", args.locality),
@@ -78,11 +78,12 @@ pub fn run(args: Args) -> CommandResult {
         ("O", args.organization),
         ("OU", args.organizational_unit),
     ];
-    let others = others.into_iter().filter_map(|(kind, value)| Some((kind, value?))).collect();
-    let generated = certificate::ca(&Subject { common_name: args.common_name, others }, args.days, &permitted)?;
-    certificate::write(Path::new(&certificate_file), &generated.certificate, Access::All)?;
+    let attributes = attributes.into_iter().filter_map(|(kind, value)| Some((kind, value?))).collect();
+    let generated =
+        certificate::create_ca(&Subject { common_name: args.common_name, attributes }, args.days, &permitted_domains)?;
+    certificate::write(Path::new(&certificate_file), &generated.certificate, FileAccess::Public)?;
     println!("==> CA certificate saved to: {certificate_file}");
-    certificate::write(Path::new(&key_file), &generated.key, Access::Owner)?;
+    certificate::write(Path::new(&key_file), &generated.key, FileAccess::OwnerOnly)?;
     println!("==> CA certificate key saved to: {key_file}");
     Ok(0)
 }

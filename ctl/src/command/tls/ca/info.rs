@@ -15,14 +15,14 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args) -> CommandResult {
-    let file = arguments::one(&args.file, "<CA file>", "tls ca info")?;
+    let file = arguments::exactly_one(&args.file, "<CA file>", "tls ca info")?;
     let text = certificate::read(file).map_err(|error| Failure::new(format!("Error reading CA file: {error}")))?;
-    let info = certificate::info(&text)?;
+    let info = certificate::parse_info(&text)?;
     let mut table = Table::new(&["Serial Number", &info.serial]);
-    table.row(["Issuer CN", &info.issuer]);
-    table.row(["Common Name", &info.subject]);
-    table.row(["Expiry Date", &info.expires]);
-    table.row(["Permitted DNS Domains", &format!("[{}]", info.permitted.join(" "))]);
-    println!("{}", table.text());
+    table.add_row(["Issuer CN", &info.issuer]);
+    table.add_row(["Common Name", &info.subject_name]);
+    table.add_row(["Expiry Date", &info.expires]);
+    table.add_row(["Permitted DNS Domains", &format!("[{}]", info.permitted_domains.join(" "))]);
+    println!("{}", table.render());
     Ok(0)
 }

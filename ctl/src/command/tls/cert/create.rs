@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use crate::certificate::{self, Access, CertificateRequest};
+use crate::certificate::{self, CertificateRequest, FileAccess};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 
@@ -42,16 +42,16 @@ pub struct Args {
     server: bool,
 }
 
-const WARNING: &str = "==> WARNING: Server Certificates grants authority to become a
+const SERVER_CERT_WARNING: &str = "==> WARNING: Server Certificates grants authority to become a
     server and access all state in the cluster including root keys
     and all ACL tokens. Do not distribute them to production hosts
     that are not server nodes. Store them as securely as CA keys.";
 
 /// Creates the certificate and key files. Existing files are never overwritten.
 pub fn run(args: Args, context: &Context) -> CommandResult {
-    for (value, what) in [(&args.ca, "ca"), (&args.key, "key")] {
+    for (value, label) in [(&args.ca, "ca"), (&args.key, "key")] {
         if value.is_empty() {
-            return Err(Failure::new(format!("Please provide the {what}")));
+            return Err(Failure::new(format!("Please provide the {label}")));
         }
     }
     let (role, certificate_title, key_title) = match (args.server, args.client, args.cli) {
@@ -65,9 +65,9 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
     let domain = &args.domain;
     let prefix = format!("{region}-{role}-{domain}");
     let (certificate_file, key_file) = (format!("{prefix}.pem"), format!("{prefix}-key.pem"));
-    for (what, file) in [("Certificate", &certificate_file), ("Key", &key_file)] {
+    for (label, file) in [("Certificate", &certificate_file), ("Key", &key_file)] {
         if Path::new(file).exists() {
-            return Err(Failure::new(format!("{what} file '{file}' already exists")));
+            return Err(Failure::new(format!("{label} file '{file}' already exists")));
         }
     }
     let (ca_file, ca_key_file) = (args.ca.replacen("#DOMAIN#", domain, 1), args.key.replacen("#DOMAIN#", domain, 1));
@@ -77,34 +77,36 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
 
     // Agents always verify a name under "nomad". It has only the certificate's own region, so it is not valid in
     // another.
-    let agent = format!("{role}.{region}.nomad");
-    let mut names: Vec<String> = args.additional_dnsname.iter().map(|name| name.trim().to_owned()).collect();
-    names.retain(|name| !name.is_empty());
-    let name = format!("{role}.{region}.{domain}");
-    names.push(name.clone());
-    if name != agent {
-        names.push(agent);
+    let agent_name = format!("{role}.{region}.nomad");
+    let mut dns_names: Vec<String> =
+        args.additional_dnsname.iter().map(|common_name| common_name.trim().to_owned()).collect();
+    dns_names.retain(|common_name| !common_name.is_empty());
+    let common_name = format!("{role}.{region}.{domain}");
+    dns_names.push(common_name.clone());
+    if common_name != agent_name {
+        dns_names.push(agent_name);
     }
-    names.push("localhost".to_owned());
-    let mut addresses = Vec::new();
+    dns_names.push("localhost".to_owned());
+    let mut ip_addresses = Vec::new();
     for address in args.additional_ipaddress.iter().map(|address| address.trim()).filter(|address| !address.is_empty())
     {
         let parsed: Result<IpAddr, _> = address.parse();
-        addresses.push(
+        ip_addresses.push(
             parsed.map_err(|_| Failure::new(format!("{address:?} of -additional-ipaddress is not an IP address")))?,
         );
     }
     if role != "cli" {
-        addresses.push(Ipv4Addr::LOCALHOST.into());
+        ip_addresses.push(Ipv4Addr::LOCALHOST.into());
     }
     if args.server {
-        eprintln!("{WARNING}");
+        eprintln!("{SERVER_CERT_WARNING}");
     }
     println!("==> Using CA file {ca_file} and CA key {ca_key_file}");
-    let generated = certificate::sign(&ca, &key, &CertificateRequest { name, names, addresses, days: args.days })?;
-    certificate::write(Path::new(&certificate_file), &generated.certificate, Access::All)?;
+    let generated =
+        certificate::sign(&ca, &key, &CertificateRequest { common_name, dns_names, ip_addresses, days: args.days })?;
+    certificate::write(Path::new(&certificate_file), &generated.certificate, FileAccess::Public)?;
     println!("==> {certificate_title} Certificate saved to {certificate_file}");
-    certificate::write(Path::new(&key_file), &generated.key, Access::Owner)?;
+    certificate::write(Path::new(&key_file), &generated.key, FileAccess::OwnerOnly)?;
     println!("==> {key_title} Certificate key saved to {key_file}");
     Ok(0)
 }

@@ -15,17 +15,17 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args) -> CommandResult {
-    let file = arguments::one(&args.file, "<certificate file>", "tls cert info")?;
+    let file = arguments::exactly_one(&args.file, "<certificate file>", "tls cert info")?;
     let text =
         certificate::read(file).map_err(|error| Failure::new(format!("Error reading certificate file: {error}")))?;
-    let info = certificate::info(&text)?;
-    let addresses: Vec<String> = info.addresses.iter().map(ToString::to_string).collect();
+    let info = certificate::parse_info(&text)?;
+    let addresses: Vec<String> = info.ip_addresses.iter().map(ToString::to_string).collect();
     let mut table = Table::new(&["Serial Number", &info.serial]);
-    table.row(["Issuer CN", &info.issuer]);
-    table.row(["Common Name", &info.subject]);
-    table.row(["Expiry Date", &info.expires]);
-    table.row(["DNS Names", &format!("[{}]", info.names.join(" "))]);
-    table.row(["IP Addresses", &format!("[{}]", addresses.join(" "))]);
-    println!("{}", table.text());
+    table.add_row(["Issuer CN", &info.issuer]);
+    table.add_row(["Common Name", &info.subject_name]);
+    table.add_row(["Expiry Date", &info.expires]);
+    table.add_row(["DNS Names", &format!("[{}]", info.dns_names.join(" "))]);
+    table.add_row(["IP Addresses", &format!("[{}]", addresses.join(" "))]);
+    println!("{}", table.render());
     Ok(0)
 }

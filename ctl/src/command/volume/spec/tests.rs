@@ -53,7 +53,7 @@ fn a_host_volume_keeps_its_constraints_and_an_unquoted_mode() {
 }
 
 #[test]
-fn errors_name_the_position_and_the_fix() {
+fn errors_include_the_position_and_a_suggestion() {
     for (text, expected) in [
         ("type = \"csi\"\nplugin = \"p\"", "v.hcl:2:1: \"plugin\" is not known here; did you mean \"plugin_id\"?"),
         (

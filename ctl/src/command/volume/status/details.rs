@@ -3,10 +3,10 @@
 use nomadd_model::{CSIClaimStatus, CSIVolume, HostVolume};
 
 use crate::context::Context;
-use crate::failure::command;
+use crate::failure::suggested_command;
 use crate::show::allocations;
-use crate::table::{Block, Table};
-use crate::text::{self, IdLength, or_none, shell_word};
+use crate::table::{KeyValueBlock, Table};
+use crate::text::{self, IdLength, or_none, shell_quote};
 
 /// Display options.
 #[derive(Clone, Copy, Debug)]
@@ -15,40 +15,45 @@ pub struct Options {
     pub verbose: bool,
 }
 
-fn sections(head: Block, sections: Vec<(&str, String)>, options: Options, context: &Context) -> String {
-    let shown = sections.into_iter().filter(|_| !options.short);
-    let titled = shown.map(|(title, text)| format!("{}\n{text}", context.bold(title)));
-    [head.text()].into_iter().chain(titled).collect::<Vec<_>>().join("\n\n")
+fn format_sections(
+    summary: KeyValueBlock,
+    sections: Vec<(&str, String)>,
+    options: Options,
+    context: &Context,
+) -> String {
+    let visible = sections.into_iter().filter(|_| !options.short);
+    let titled = visible.map(|(title, text)| format!("{}\n{text}", context.bold(title)));
+    [summary.render()].into_iter().chain(titled).collect::<Vec<_>>().join("\n\n")
 }
 
-fn capabilities<'a>(modes: impl Iterator<Item = [&'a String; 2]>) -> String {
+fn capabilities_table<'a>(modes: impl Iterator<Item = [&'a String; 2]>) -> String {
     let mut table = Table::new(&["Access Mode", "Attachment Mode"]);
-    modes.for_each(|pair| table.row(pair));
-    table.text()
+    modes.for_each(|pair| table.add_row(pair));
+    table.render()
 }
 
-pub fn host(volume: &HostVolume, options: Options, context: &Context) -> String {
-    let head = Block::new()
+pub fn format_host_volume(volume: &HostVolume, options: Options, context: &Context) -> String {
+    let summary = KeyValueBlock::new()
         .with("ID", &volume.id)
         .with("Name", &volume.name)
         .with("Namespace", &volume.namespace)
         .with("Plugin ID", &volume.plugin_id)
         .with("Node ID", &volume.node_id)
         .with("Node Pool", &volume.node_pool)
-        .with("Capacity", text::bytes(volume.capacity_bytes.unsigned_abs()))
+        .with("Capacity", text::byte_size(volume.capacity_bytes.unsigned_abs()))
         .with("State", &volume.state)
         .with("Host Path", &volume.host_path);
     let modes =
         volume.requested_capabilities.iter().map(|capability| [&capability.access_mode, &capability.attachment_mode]);
-    let parts = vec![
-        ("Capabilities", capabilities(modes)),
-        ("Allocations", allocations::table_or_none(&volume.allocations, options.verbose, text::now())),
+    let section_list = vec![
+        ("Capabilities", capabilities_table(modes)),
+        ("Allocations", allocations::sorted_table(&volume.allocations, options.verbose, text::now())),
     ];
-    sections(head, parts, options, context)
+    format_sections(summary, section_list, options, context)
 }
 
-pub fn csi(volume: &CSIVolume, options: Options, context: &Context) -> String {
-    let mut head = Block::new()
+pub fn format_csi_volume(volume: &CSIVolume, options: Options, context: &Context) -> String {
+    let mut summary = KeyValueBlock::new()
         .with("ID", &volume.id)
         .with("Name", &volume.name)
         .with("Namespace", &volume.namespace)
@@ -56,7 +61,7 @@ pub fn csi(volume: &CSIVolume, options: Options, context: &Context) -> String {
         .with("Plugin ID", &volume.plugin_id)
         .with("Provider", &volume.provider)
         .with("Version", &volume.provider_version)
-        .with("Capacity", text::bytes(volume.capacity.unsigned_abs()))
+        .with("Capacity", text::byte_size(volume.capacity.unsigned_abs()))
         .with("Schedulable", volume.schedulable)
         .with("Controllers Healthy", volume.controllers_healthy)
         .with("Controllers Expected", volume.controllers_expected)
@@ -66,20 +71,20 @@ pub fn csi(volume: &CSIVolume, options: Options, context: &Context) -> String {
         .with("Attachment Mode", &volume.attachment_mode)
         .with("Mount Options", mount_options(volume));
     if volume.force_detach_after.0 > 0 {
-        head.put("Force Detach After", volume.force_detach_after);
+        summary.add("Force Detach After", volume.force_detach_after);
     }
-    let mut parts = Vec::new();
+    let mut section_list = Vec::new();
     if !volume.topologies.is_empty() {
-        parts.push(("Topologies", topologies(volume)));
+        section_list.push(("Topologies", topologies_table(volume)));
     }
     let modes =
         volume.requested_capabilities.iter().map(|capability| [&capability.access_mode, &capability.attachment_mode]);
-    parts.push(("Capabilities", capabilities(modes)));
+    section_list.push(("Capabilities", capabilities_table(modes)));
     if !volume.claims.is_empty() {
-        parts.push(("Claims", claims(volume, IdLength::of(options.verbose))));
+        section_list.push(("Claims", claims_table(volume, IdLength::from_verbose(options.verbose))));
     }
-    parts.push(("Allocations", allocations::table_or_none(&volume.allocations, options.verbose, text::now())));
-    sections(head, parts, options, context)
+    section_list.push(("Allocations", allocations::sorted_table(&volume.allocations, options.verbose, text::now())));
+    format_sections(summary, section_list, options, context)
 }
 
 fn mount_options(volume: &CSIVolume) -> String {
@@ -89,36 +94,39 @@ fn mount_options(volume: &CSIVolume) -> String {
     fs_type.into_iter().chain(flags.map(|flags| format!("flags: {}", flags.join(", ")))).collect::<Vec<_>>().join(" ")
 }
 
-fn topologies(volume: &CSIVolume) -> String {
+fn topologies_table(volume: &CSIVolume) -> String {
     let mut table = Table::new(&["Topology", "Segments"]);
     for (index, topology) in volume.topologies.iter().enumerate() {
         let segments: Vec<String> = topology.segments.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        table.row([format!("{index:02}"), segments.join(", ")]);
+        table.add_row([format!("{index:02}"), segments.join(", ")]);
     }
-    table.text()
+    table.render()
 }
 
 /// Formats the claims, followed by the command that frees each.
-fn claims(volume: &CSIVolume, length: IdLength) -> String {
+fn claims_table(volume: &CSIVolume, length: IdLength) -> String {
     let mut table = Table::new(&["Alloc ID", "Job ID", "Node ID", "Mode", "Step", "Last Error"]);
     let mut advice = String::new();
     for claim in &volume.claims {
-        let (alloc_id, node_id) = (length.id(&claim.alloc_id), length.id(&claim.node_id));
-        table.row([&alloc_id, &claim.job_id, &node_id, &claim.mode, &claim.step, or_none(&claim.last_error)]);
-        advice.push_str(&format!("\nTo free the claim of {alloc_id}{}", how_to_free(volume, claim)));
+        let (alloc_id, node_id) = (length.format(&claim.alloc_id), length.format(&claim.node_id));
+        table.add_row([&alloc_id, &claim.job_id, &node_id, &claim.mode, &claim.step, or_none(&claim.last_error)]);
+        advice.push_str(&format!("\nTo free the claim of {alloc_id}{}", release_advice(volume, claim)));
     }
-    format!("{}\n{advice}", table.text())
+    format!("{}\n{advice}", table.render())
 }
 
-fn how_to_free(volume: &CSIVolume, claim: &CSIClaimStatus) -> String {
+fn release_advice(volume: &CSIVolume, claim: &CSIClaimStatus) -> String {
     let holder = volume.allocations.iter().find(|allocation| allocation.id.to_string() == claim.alloc_id);
     if holder.is_some_and(|allocation| !allocation.client_status.is_terminal()) {
-        return format!(", stop its job: {}", command("job stop", &volume.namespace, &shell_word(&claim.job_id)));
+        return format!(
+            ", stop its job: {}",
+            suggested_command("job stop", &volume.namespace, &shell_quote(&claim.job_id))
+        );
     }
-    let arguments = format!("{} {}", shell_word(&volume.id), claim.node_id);
+    let arguments = format!("{} {}", shell_quote(&volume.id), claim.node_id);
     format!(
         ", once nothing on its node writes to the volume: {}",
-        command("volume detach -force", &volume.namespace, &arguments)
+        suggested_command("volume detach -force", &volume.namespace, &arguments)
     )
 }
 
@@ -127,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stuck_claim_names_its_holder_its_error_and_the_command_that_frees_it() {
+    fn stuck_claim_shows_its_holder_error_and_release_command() {
         let claim = CSIClaimStatus {
             alloc_id: "aaaaaaaa-1".into(),
             node_id: "bbbbbbbb-2".into(),
@@ -138,7 +146,7 @@ mod tests {
         };
         let volume =
             CSIVolume { id: "data[0]".into(), namespace: "logs".into(), claims: vec![claim], ..CSIVolume::default() };
-        let text = claims(&volume, IdLength::Short);
+        let text = claims_table(&volume, IdLength::Short);
         assert!(text.contains("aaaaaaaa  es      bbbbbbbb  write  unpublishing  target is busy\\n\n"), "{text}");
         assert!(text.ends_with("nomadctl volume detach -force -namespace logs 'data[0]' bbbbbbbb-2"), "{text}");
     }

@@ -17,7 +17,7 @@ fn new_directory(test_dir: &TempDir, name: &str) -> PathBuf {
 }
 
 /// Builds an archive from entries without validating them.
-fn stream(entries: &[(EntryType, &str, &str, &[u8])]) -> Vec<u8> {
+fn raw_archive(entries: &[(EntryType, &str, &str, &[u8])]) -> Vec<u8> {
     let mut builder = Builder::new(Vec::new());
     for (kind, name, target, content) in entries {
         let mut header = Header::new_gnu();
@@ -42,11 +42,11 @@ fn only_files_directories_and_symlinks_are_migrated() {
     for path in ["alloc/data/deep/er", "alloc/logs", "web/local", "web/secrets"] {
         fs::create_dir_all(old.join(path)).unwrap();
     }
-    let long = "n".repeat(200);
+    let long_name = "n".repeat(200);
     for path in ["alloc/data/kept", "alloc/data/deep/er/x", "alloc/logs/l", "web/local/mine", "web/secrets/s"] {
         fs::write(old.join(path), path).unwrap();
     }
-    fs::write(old.join("alloc/data").join(&long), "long").unwrap();
+    fs::write(old.join("alloc/data").join(&long_name), "long").unwrap();
     fs::set_permissions(old.join("web/local/mine"), fs::Permissions::from_mode(0o640)).unwrap();
     symlink("../local/mine", old.join("web/local/link")).unwrap();
     symlink("/var/lib/mine", old.join("web/local/absolute")).unwrap();
@@ -58,17 +58,17 @@ fn only_files_directories_and_symlinks_are_migrated() {
     for path in ["alloc/data/kept", "alloc/data/deep/er/x", "web/local/mine"] {
         assert_eq!(fs::read_to_string(new.join(path)).unwrap(), path);
     }
-    assert_eq!(fs::read_to_string(new.join("alloc/data").join(&long)).unwrap(), "long");
+    assert_eq!(fs::read_to_string(new.join("alloc/data").join(&long_name)).unwrap(), "long");
     assert_eq!(fs::metadata(new.join("web/local/mine")).unwrap().permissions().mode() & 0o7777, 0o640);
     assert_eq!(fs::read_link(new.join("web/local/link")).unwrap(), Path::new("../local/mine"));
     assert_eq!(fs::read_link(new.join("web/local/absolute")).unwrap(), Path::new("/var/lib/mine"));
     for path in ["alloc/data/pipe", "alloc/logs", "web/secrets", "db"] {
         assert!(!new.join(path).exists(), "{path}");
     }
-    for cut in (0..bytes.len() - 1024).step_by(97) {
-        let new = new_directory(&test_dir, &format!("cut{cut}"));
-        let broken = bytes[..cut].chain(Broken);
-        assert!(unpack(broken, &new, &tasks(), 1 << 20).is_err(), "truncated at {cut}");
+    for length in (0..bytes.len() - 1024).step_by(97) {
+        let new = new_directory(&test_dir, &format!("cut{length}"));
+        let truncated = bytes[..length].chain(FailingReader);
+        assert!(unpack(truncated, &new, &tasks(), 1 << 20).is_err(), "truncated at {length}");
         fs::remove_dir_all(new).unwrap();
     }
 }
@@ -94,26 +94,26 @@ impl<F: FnOnce()> Write for InterferingWriter<F> {
 fn a_file_deleted_during_packing_fails_the_stream() {
     const HEADER: usize = 512;
     let test_dir = TempDir::new("vanishing");
-    let data = |name: &str| {
-        let data = new_directory(&test_dir, name).join("alloc/data");
-        fs::create_dir_all(&data).unwrap();
+    let create_data_dir = |name: &str| {
+        let create_data_dir = new_directory(&test_dir, name).join("alloc/data");
+        fs::create_dir_all(&create_data_dir).unwrap();
         for file in ["a", "b"] {
-            fs::write(data.join(file), file).unwrap();
+            fs::write(create_data_dir.join(file), file).unwrap();
         }
-        data
+        create_data_dir
     };
-    let (whole, parts) = (data("whole"), data("parts"));
-    let gone = InterferingWriter(HEADER, Some(|| fs::remove_dir_all(&whole).unwrap()));
-    assert!(pack(&test_dir.path().join("whole"), &tasks(), gone).is_err());
+    let (removed_directory, removed_files) = (create_data_dir("whole"), create_data_dir("parts"));
+    let interference = InterferingWriter(HEADER, Some(|| fs::remove_dir_all(&removed_directory).unwrap()));
+    assert!(pack(&test_dir.path().join("whole"), &tasks(), interference).is_err());
     // The first file is already open by then.
-    let gone = || ["a", "b"].into_iter().for_each(|file| fs::remove_file(parts.join(file)).unwrap());
-    let gone = InterferingWriter(2 * HEADER, Some(gone));
-    assert!(pack(&test_dir.path().join("parts"), &tasks(), gone).is_err());
+    let interference = || ["a", "b"].into_iter().for_each(|file| fs::remove_file(removed_files.join(file)).unwrap());
+    let interference = InterferingWriter(2 * HEADER, Some(interference));
+    assert!(pack(&test_dir.path().join("parts"), &tasks(), interference).is_err());
 }
 
 /// A reader that fails like an interrupted connection.
-struct Broken;
-impl Read for Broken {
+struct FailingReader;
+impl Read for FailingReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::ErrorKind::ConnectionReset.into())
     }
@@ -126,46 +126,46 @@ fn escaping_entries_are_rejected_and_write_nothing_outside() {
     let outside = new_directory(&test_dir, "outside");
     let absolute = outside.join("x").display().to_string();
     let cases: Vec<(Vec<u8>, &str)> = vec![
-        (stream(&[(Kind::Regular, &absolute, "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Regular, "../outside/x", "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Regular, "alloc/data/../../../outside/x", "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Regular, "alloc/data/./../x", "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Regular, "web/secrets/x", "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Regular, "other/local/x", "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Symlink, "web/local", "/etc", b"")]), "is a symbolic link"),
+        (raw_archive(&[(Kind::Regular, &absolute, "", b"x")]), "not beneath"),
+        (raw_archive(&[(Kind::Regular, "../outside/x", "", b"x")]), "not beneath"),
+        (raw_archive(&[(Kind::Regular, "alloc/data/../../../outside/x", "", b"x")]), "not beneath"),
+        (raw_archive(&[(Kind::Regular, "alloc/data/./../x", "", b"x")]), "not beneath"),
+        (raw_archive(&[(Kind::Regular, "web/secrets/x", "", b"x")]), "not beneath"),
+        (raw_archive(&[(Kind::Regular, "other/local/x", "", b"x")]), "not beneath"),
+        (raw_archive(&[(Kind::Symlink, "web/local", "/etc", b"")]), "is a symbolic link"),
         // A symlink inside the directory, and a file written through it.
         (
-            stream(&[(Kind::Symlink, "alloc/data/l", "..", b""), (Kind::Regular, "alloc/data/l/x", "", b"x")]),
+            raw_archive(&[(Kind::Symlink, "alloc/data/l", "..", b""), (Kind::Regular, "alloc/data/l/x", "", b"x")]),
             "cannot open",
         ),
         (
-            stream(&[(Kind::Symlink, "alloc/data/l", "deep", b""), (Kind::Regular, "alloc/data/l", "", b"x")]),
+            raw_archive(&[(Kind::Symlink, "alloc/data/l", "deep", b""), (Kind::Regular, "alloc/data/l", "", b"x")]),
             "cannot create",
         ),
         (
-            stream(&[(Kind::Symlink, "alloc/data/l", "/tmp", b""), (Kind::Regular, "alloc/data/l/x", "", b"x")]),
+            raw_archive(&[(Kind::Symlink, "alloc/data/l", "/tmp", b""), (Kind::Regular, "alloc/data/l/x", "", b"x")]),
             "cannot open",
         ),
-        (stream(&[(Kind::Link, "alloc/data/l", "alloc/data/k", b"")]), "not a regular file"),
-        (stream(&[(Kind::Char, "alloc/data/null", "", b"")]), "not a regular file"),
-        (stream(&[(Kind::XHeader, "alloc/data/pax", "", b"x")]), "not a regular file"),
-        (stream(&[(Kind::GNULongName, "alloc/data/n", "", &[b'a'; 5000])]), "4096"),
-        (stream(&[(Kind::Regular, "alloc/data/big", "", &[0; 70_000])]), "65536 bytes"),
+        (raw_archive(&[(Kind::Link, "alloc/data/l", "alloc/data/k", b"")]), "not a regular file"),
+        (raw_archive(&[(Kind::Char, "alloc/data/null", "", b"")]), "not a regular file"),
+        (raw_archive(&[(Kind::XHeader, "alloc/data/pax", "", b"x")]), "not a regular file"),
+        (raw_archive(&[(Kind::GNULongName, "alloc/data/n", "", &[b'a'; 5000])]), "4096"),
+        (raw_archive(&[(Kind::Regular, "alloc/data/big", "", &[0; 70_000])]), "65536 bytes"),
         (b"not a tar file at all, but long enough to look at".repeat(20), "truncated or invalid"),
     ];
-    for (at, (bytes, expected)) in cases.into_iter().enumerate() {
-        let new = new_directory(&test_dir, &format!("new{at}"));
+    for (index, (bytes, expected)) in cases.into_iter().enumerate() {
+        let new = new_directory(&test_dir, &format!("new{index}"));
         let error = unpack(bytes.as_slice(), &new, &tasks(), 65_536).unwrap_err().to_string();
-        assert!(error.contains(expected), "case {at}: {error}");
+        assert!(error.contains(expected), "case {index}: {error}");
     }
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
 }
 
 #[test]
-fn setuid_bits_are_dropped_and_an_endless_stream_is_cut_off() {
+fn setuid_bits_are_dropped_and_an_endless_stream_is_rejected() {
     let test_dir = TempDir::new("modes");
     let new = new_directory(&test_dir, "new");
-    let bytes = stream(&[(EntryType::Regular, "alloc/data/tool", "", b"#!")]);
+    let bytes = raw_archive(&[(EntryType::Regular, "alloc/data/tool", "", b"#!")]);
     unpack(bytes.as_slice(), &new, &tasks(), 1 << 20).unwrap();
     assert_eq!(fs::metadata(new.join("alloc/data/tool")).unwrap().permissions().mode() & 0o7777, 0o755);
     let endless = bytes[..1024].chain(io::repeat(0));

@@ -5,22 +5,28 @@ use std::collections::BTreeSet;
 use nomadd_model::{Text, Time};
 
 use super::{AllocationMachine, TaskAction};
-use crate::allocation::rules::Role;
-use crate::allocation::task::{Input, Phase, RestartMode};
+use crate::allocation::rules::LifecycleRole;
+use crate::allocation::task::{Phase, RestartMode, TaskInput};
 
 impl AllocationMachine {
     /// Restarts one task, or all running ones.
     pub(super) fn restart(
         &mut self,
-        which: Option<&Text>,
+        task_name: Option<&Text>,
         reason: &str,
         mode: RestartMode,
         now: Time,
         seed: u64,
         actions: &mut Vec<TaskAction>,
     ) {
-        if let Some(name) = which {
-            return self.task(name, Input::Restart { reason: reason.to_owned(), mode }, now, seed, actions);
+        if let Some(name) = task_name {
+            return self.handle_task_input(
+                name,
+                TaskInput::Restart { reason: reason.to_owned(), mode },
+                now,
+                seed,
+                actions,
+            );
         }
         let running = self.tasks.values().filter(|task| task.phase() == Phase::Running);
         let ranks: BTreeSet<u8> = running.map(|task| task.rules().stop_rank()).collect();
@@ -32,10 +38,10 @@ impl AllocationMachine {
     /// Runs all tasks again in lifecycle order, including those that have finished.
     pub(super) fn restart_all(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let reason = "User requested all tasks to restart";
-        for name in self.names(|_, task| task.rules().role != Role::Poststop) {
+        for name in self.task_names_where(|_, task| task.rules().role != LifecycleRole::Poststop) {
             match self.tasks.get_mut(&name) {
                 Some(task) if task.phase() == Phase::Running => task.queue_restart(reason, RestartMode::Rerun, now),
-                _ => self.task(&name, Input::Rerun { reason: reason.to_owned() }, now, seed, actions),
+                _ => self.handle_task_input(&name, TaskInput::Rerun { reason: reason.to_owned() }, now, seed, actions),
             }
         }
     }
@@ -43,9 +49,9 @@ impl AllocationMachine {
     /// Begins the queued restarts that are next in the stop order.
     pub(super) fn advance_restarts(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let restarting = self.tasks.values().filter(|task| task.is_restarting());
-        let next = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_stopping());
-        for name in self.names(|_, task| Some(task.rules().stop_rank()) == next) {
-            self.task(&name, Input::BeginQueuedRestart, now, seed, actions);
+        let next_rank = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_stopping());
+        for name in self.task_names_where(|_, task| Some(task.rules().stop_rank()) == next_rank) {
+            self.handle_task_input(&name, TaskInput::BeginQueuedRestart, now, seed, actions);
         }
     }
 }

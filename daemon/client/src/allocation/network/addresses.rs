@@ -15,13 +15,13 @@ use crate::fingerprint;
 /// The allocation's resources, with its ports at the host's current addresses.
 pub fn current_resources(context: &Context, assigned: &AssignedAllocation) -> Arc<AllocatedResources> {
     let (stored, node) = (&assigned.allocation.allocated_resources, context.node());
-    let shared = stored.shared.ports.iter().map(|port| port.host_ip.as_str());
+    let group_ips = stored.shared.ports.iter().map(|port| port.host_ip.as_str());
     let task_ips = stored.tasks.values().flat_map(|task| &task.networks).map(|network| network.ip.as_str());
-    if shared.chain(task_ips).all(|ip| ip.is_empty() || is_offered(&node, ip)) {
+    if group_ips.chain(task_ips).all(|ip| ip.is_empty() || is_node_address(&node, ip)) {
         return Arc::clone(stored);
     }
     // The last fingerprint may predate the DHCP lease.
-    match fingerprint::fingerprint_again(context) {
+    match fingerprint::current_addresses(context) {
         Some((node, host_addresses)) => Arc::new(with_current_addresses(stored, &node, &host_addresses)),
         None => Arc::clone(stored),
     }
@@ -30,22 +30,22 @@ pub fn current_resources(context: &Context, assigned: &AssignedAllocation) -> Ar
 /// Whether an existing container network maps a port from the wrong address, such as a former one. It is not outdated
 /// if the node lacks the desired address, or if it has other ports: after a job version reorders its tasks, it belongs
 /// to another, running task.
-pub fn is_outdated(existing: &[PortMapping], wanted: &[PortMapping], node: &Node) -> bool {
-    let has_moved = |(existing, wanted): (&PortMapping, &PortMapping)| {
-        existing.host_port == wanted.host_port
-            && existing.host_ip != wanted.host_ip
-            && is_offered(node, &wanted.host_ip)
+pub fn is_outdated(existing: &[PortMapping], desired: &[PortMapping], node: &Node) -> bool {
+    let has_moved = |(existing, desired): (&PortMapping, &PortMapping)| {
+        existing.host_port == desired.host_port
+            && existing.host_ip != desired.host_ip
+            && is_node_address(node, &desired.host_ip)
     };
-    existing.iter().zip(wanted).any(has_moved)
+    existing.iter().zip(desired).any(has_moved)
 }
 
 /// The node's addresses on which ports are assigned.
-fn offered(node: &Node) -> impl Iterator<Item = &NodeNetworkAddress> {
+fn node_addresses(node: &Node) -> impl Iterator<Item = &NodeNetworkAddress> {
     node.node_resources.node_networks.iter().flat_map(|network| &network.addresses)
 }
 
-fn is_offered(node: &Node, ip: &str) -> bool {
-    offered(node).any(|offer| offer.address == ip)
+fn is_node_address(node: &Node, ip: &str) -> bool {
+    node_addresses(node).any(|entry| entry.address == ip)
 }
 
 /// Replaces addresses that the host has lost with the node's current ones. `host_addresses` has all of the host's.
@@ -88,9 +88,9 @@ fn replacement_address<'a>(
         IpAddr::V4(ip) => ip.is_private(),
         IpAddr::V6(ip) => ip.is_unique_local(),
     };
-    let fits = |ip: IpAddr| ip.is_ipv4() == stored.is_ipv4() && (is_private(ip) || !is_private(stored));
-    let is_compatible = |ip: &str| ip.parse::<IpAddr>().is_ok_and(fits);
-    let found = offered(node).find(|offer| offer.alias == alias && is_compatible(&offer.address))?;
+    let is_safe_replacement = |ip: IpAddr| ip.is_ipv4() == stored.is_ipv4() && (is_private(ip) || !is_private(stored));
+    let is_compatible = |ip: &str| ip.parse::<IpAddr>().is_ok_and(is_safe_replacement);
+    let found = node_addresses(node).find(|entry| entry.alias == alias && is_compatible(&entry.address))?;
     Some(&found.address)
 }
 
@@ -102,23 +102,23 @@ mod tests {
 
     use super::*;
 
-    fn node_with(offers: &[(&str, &str)]) -> Node {
-        let offer = |(alias, address): &(&str, &str)| NodeNetworkAddress {
+    fn node_with(entries: &[(&str, &str)]) -> Node {
+        let entry = |(alias, address): &(&str, &str)| NodeNetworkAddress {
             address: (*address).to_owned(),
             alias: (*alias).to_owned(),
             ..NodeNetworkAddress::default()
         };
-        let addresses = offers.iter().map(offer).collect();
+        let addresses = entries.iter().map(entry).collect();
         let mut node = Node::default();
         node.node_resources.node_networks = vec![NodeNetworkResource { addresses, ..NodeNetworkResource::default() }];
         node
     }
 
     #[test]
-    fn ports_move_to_the_hosts_new_address_in_the_same_network_or_stay() {
+    fn ports_move_only_to_a_compatible_address_in_the_same_host_network() {
         let mut stored = AllocatedResources::default();
         let (mut dynamic_ports, mut expected) = (Vec::new(), Vec::new());
-        for (label, host_network, ip, now) in [
+        for (label, host_network, ip, current) in [
             ("http", "", "10.0.0.1", "10.0.0.2"),
             ("admin", "private", "192.168.0.1", "192.168.0.2"),
             // No address of that family or network is left.
@@ -138,7 +138,7 @@ mod tests {
                 value: 80,
             });
             dynamic_ports.push(Port { label, host_network, ..Port::default() });
-            expected.push(now);
+            expected.push(current);
         }
         stored.shared.networks = vec![NetworkResource { dynamic_ports, ..NetworkResource::default() }];
         let networks = vec![NetworkResource { ip: "10.0.0.1".to_owned(), ..NetworkResource::default() }];
@@ -147,8 +147,8 @@ mod tests {
         let host_addresses =
             ["127.0.0.1", "192.168.0.2", "10.0.0.2", "203.0.113.2"].map(|ip| ip.parse::<IpAddr>().unwrap());
         let resources = with_current_addresses(&stored, &node, &host_addresses);
-        let now: Vec<&str> = resources.shared.ports.iter().map(|port| port.host_ip.as_str()).collect();
-        assert_eq!(now, expected);
+        let current: Vec<&str> = resources.shared.ports.iter().map(|port| port.host_ip.as_str()).collect();
+        assert_eq!(current, expected);
         assert_eq!(resources.tasks["t"].networks[0].ip, "10.0.0.2");
     }
 
@@ -159,13 +159,13 @@ mod tests {
             [PortMapping { host_port, container_port: 8080, protocol, host_ip }]
         };
         let node = node_with(&[("default", "10.0.0.2")]);
-        for (existing, wanted, expected) in
+        for (existing, desired, expected) in
             [("10.0.0.1", "10.0.0.2", true), ("10.0.0.2", "10.0.0.2", false), ("10.0.0.2", "10.0.0.1", false)]
         {
-            assert_eq!(is_outdated(&port(80, existing), &port(80, wanted), &node), expected, "{existing} {wanted}");
+            assert_eq!(is_outdated(&port(80, existing), &port(80, desired), &node), expected, "{existing} {desired}");
         }
-        let wanted = port(80, "10.0.0.2");
-        assert!(!is_outdated(&port(81, "10.0.0.1"), &wanted, &node), "the network of another task");
-        assert!(!is_outdated(&[], &wanted, &node), "the network of a task without ports");
+        let desired = port(80, "10.0.0.2");
+        assert!(!is_outdated(&port(81, "10.0.0.1"), &desired, &node), "the network of another task");
+        assert!(!is_outdated(&[], &desired, &node), "the network of a task without ports");
     }
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_model::Text;
-use nomadd_supervisor::{Adopted, LossReason, TaskHandleId};
+use nomadd_supervisor::{AdoptOutcome, LossReason, TaskHandleId};
 use nomadd_text::error_chain;
 
-use super::Runner;
+use super::AllocRunner;
 use crate::allocation::machine::{AllocationInput, StoredProgress};
-use crate::allocation::shared::Running;
-use crate::allocation::task::{Input, Phase, StoredTask};
+use crate::allocation::shared::RunningTask;
+use crate::allocation::task::{Phase, StoredTask, TaskInput};
 use crate::allocation::task_runner::driver::{self, Attempt};
 use crate::allocation::task_runner::process;
 use crate::hooks::{AllocOrigin, TaskOrigin, TaskStart};
@@ -22,31 +22,34 @@ use crate::hooks::{AllocOrigin, TaskOrigin, TaskStart};
 /// How long to wait for an executor when its task is to stop. A working executor responds much sooner.
 const STOP_ADOPTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-impl Runner {
+impl AllocRunner {
     /// Finds the processes that an earlier agent started.
     pub(super) async fn adopt(&mut self, progress: &StoredProgress) {
         // Most persisted allocations are terminal.
         if progress.is_done() {
             return;
         }
-        let found = self.find_all(progress).await;
-        if self.machine.is_suspended() && found.iter().any(|(.., adopted)| matches!(adopted, Adopted::Running(_))) {
+        let results = self.adopt_all(progress).await;
+        if self.machine.is_suspended()
+            && results.iter().any(|(.., adopted)| matches!(adopted, AdoptOutcome::Running(_)))
+        {
             // It resumed after the boot but that was not persisted, so it is not suspended.
             self.machine.cancel_suspension();
             let _cancelled = self.prerun(AllocOrigin::Restored).await;
         }
         let mut inputs = Vec::new();
-        for (name, stored, adopted) in found {
+        for (name, stored, adopted) in results {
             self.queue_adoption_inputs(name.clone(), stored, adopted, &mut inputs);
         }
         self.apply_adopted(inputs);
     }
 
     /// Looks up each task that may be running.
-    async fn find_all<'a>(&mut self, progress: &'a StoredProgress) -> Vec<(&'a Text, &'a StoredTask, Adopted)> {
+    async fn adopt_all<'a>(&mut self, progress: &'a StoredProgress) -> Vec<(&'a Text, &'a StoredTask, AdoptOutcome)> {
         let (store, allocation) = (self.context.store.clone(), self.shared.id);
-        let executor_tasks = self.context.pool.run(move || store.executors(allocation)).await.unwrap_or_default();
-        let mut found = Vec::new();
+        let executor_tasks =
+            self.context.pool.run(move || store.tasks_with_executors(allocation)).await.unwrap_or_default();
+        let mut results = Vec::new();
         for (name, stored) in &progress.tasks {
             let has_executor = executor_tasks.iter().any(|task| task == name.as_str());
             if !may_have_process(stored.phase, has_executor) || !self.machine.tasks().contains_key(name) {
@@ -57,41 +60,41 @@ impl Runner {
             } else {
                 self.adopt_or_kill(name, stored).await
             };
-            found.extend(adopted.map(|adopted| (name, stored, adopted)));
+            results.extend(adopted.map(|adopted| (name, stored, adopted)));
         }
-        found
+        results
     }
 
     /// Resumes a task that ran inside the earlier agent's process.
-    async fn resume_in_process(&mut self, name: &Text, stored: &StoredTask) -> Adopted {
+    async fn resume_in_process(&mut self, name: &Text, stored: &StoredTask) -> AdoptOutcome {
         if self.machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::RestartDelay) {
-            return Adopted::Lost(LossReason::NeverStarted);
+            return AdoptOutcome::Lost(LossReason::NeverStarted);
         }
-        let attempt = Attempt { restarts: self.restarts(name), resumed_from: Some(stored.state.started_at) };
+        let attempt = Attempt { restarts: self.restart_count(name), resumed_from: Some(stored.state.started_at) };
         match driver::start(&self.context, &self.shared, name, TaskStart::new(TaskOrigin::Adopted), attempt).await {
-            Ok((handle, _)) => Adopted::Running(handle),
-            Err(_) => Adopted::Lost(LossReason::NeverStarted),
+            Ok((handle, _)) => AdoptOutcome::Running(handle),
+            Err(_) => AdoptOutcome::Lost(LossReason::NeverStarted),
         }
     }
 
     /// Finds a task's process or its exit status. If that fails, kills what is left of the task.
-    async fn adopt_or_kill(&mut self, name: &Text, stored: &StoredTask) -> Option<Adopted> {
+    async fn adopt_or_kill(&mut self, name: &Text, stored: &StoredTask) -> Option<AdoptOutcome> {
         let id = TaskHandleId::new(self.shared.id.to_string(), name.as_str());
-        let directory = self.context.store.executor(self.shared.id, name);
-        match self.find(name, stored, &id, &directory).await {
-            Ok(Adopted::Running(handle)) => {
-                Some(Adopted::Running(driver::recover_task(&self.context, &self.shared, name, handle)))
+        let directory = self.context.store.executor_dir(self.shared.id, name);
+        match self.reattach(name, stored, &id, &directory).await {
+            Ok(AdoptOutcome::Running(handle)) => {
+                Some(AdoptOutcome::Running(driver::recover_task(&self.context, &self.shared, name, handle)))
             }
-            Ok(ended) => {
+            Ok(not_running) => {
                 driver::destroy_task(&self.context, &self.assigned, name).await;
-                Some(ended)
+                Some(not_running)
             }
             Err(message) => {
                 tracing::error!(task = %id, error = message, "cannot reattach to a task; killing its remaining processes");
                 self.context.supervisor.remove_leftovers(&id, &directory).await;
                 // A waiting task starts by itself, and must not start twice.
                 if !matches!(stored.phase, Phase::Waiting | Phase::RestartDelay) {
-                    self.unconfirmed_inputs.push((name.clone(), Input::ProcessLost { message }));
+                    self.unconfirmed_inputs.push((name.clone(), TaskInput::ProcessLost { message }));
                 }
                 None
             }
@@ -100,21 +103,21 @@ impl Runner {
 
     /// Reattaches to a task. An unresponsive executor is awaited until the allocation is stopped; then the task is
     /// stopped without it, with its full kill timeout.
-    async fn find(
+    async fn reattach(
         &mut self,
         name: &Text,
         stored: &StoredTask,
         id: &TaskHandleId,
         directory: &Path,
-    ) -> Result<Adopted, String> {
+    ) -> Result<AdoptOutcome, String> {
         let supervisor = Arc::clone(&self.context.supervisor);
-        let mut found = supervisor.adopt(id, directory);
-        let found = match self.await_unless(Self::is_cancelled, &mut found).await {
-            Some(found) => Ok(found),
-            None => tokio::time::timeout(STOP_ADOPTION_TIMEOUT, found).await,
+        let mut adoption = supervisor.adopt(id, directory);
+        let adoption = match self.await_unless(Self::is_cancelled, &mut adoption).await {
+            Some(adoption) => Ok(adoption),
+            None => tokio::time::timeout(STOP_ADOPTION_TIMEOUT, adoption).await,
         };
-        if let Ok(found) = found {
-            return found.map_err(|error| error_chain(&error));
+        if let Ok(adoption) = adoption {
+            return adoption.map_err(|error| error_chain(&error));
         }
         let (signal, timeout) = self.kill_config(name);
         // A stopping task already got its signal from the earlier agent, unless the executor hung even then. Some
@@ -129,53 +132,53 @@ impl Runner {
         &mut self,
         name: Text,
         stored: &StoredTask,
-        adopted: Adopted,
-        inputs: &mut Vec<(Text, Input)>,
+        adopted: AdoptOutcome,
+        inputs: &mut Vec<(Text, TaskInput)>,
     ) {
         match adopted {
-            Adopted::Running(handle) => {
-                let at = handle.started_at();
-                let running = Running { handle: handle.clone(), usage: None };
+            AdoptOutcome::Running(handle) => {
+                let started_at = handle.started_at();
+                let running = RunningTask { handle: handle.clone(), usage: None };
                 self.shared.lock().running.insert(name.clone(), running);
                 self.spawn_task_runner(&name, Some(handle));
-                inputs.push((name, Input::Adopted { at }));
+                inputs.push((name, TaskInput::Adopted { started_at }));
             }
             // This exit was already handled, and the next run has not started.
-            Adopted::Exited(status) if status.finished_at == stored.last_exit => match stored.phase {
-                Phase::Starting => self.unconfirmed_inputs.push((name, Input::NotStarted)),
+            AdoptOutcome::Exited(status) if status.finished_at == stored.last_exit => match stored.phase {
+                Phase::Starting => self.unconfirmed_inputs.push((name, TaskInput::NotStarted)),
                 Phase::Waiting | Phase::RestartDelay => {}
-                _ => inputs.push((name, Input::Exited(process::exit(status)))),
+                _ => inputs.push((name, TaskInput::Exited(process::from_exit_status(status)))),
             },
             // It may have exited at the host shutdown. It starts again in lifecycle order.
-            Adopted::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_suspended() => {}
-            Adopted::Exited(status) => {
+            AdoptOutcome::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_suspended() => {}
+            AdoptOutcome::Exited(status) => {
                 if matches!(stored.phase, Phase::Waiting | Phase::Starting | Phase::RestartDelay) {
-                    inputs.push((name.clone(), Input::Adopted { at: status.finished_at }));
+                    inputs.push((name.clone(), TaskInput::Adopted { started_at: status.finished_at }));
                 }
-                inputs.push((name, Input::Exited(process::exit(status))));
+                inputs.push((name, TaskInput::Exited(process::from_exit_status(status))));
             }
-            Adopted::Lost(LossReason::NeverStarted) if stored.phase == Phase::Starting => {
-                self.unconfirmed_inputs.push((name, Input::NotStarted));
+            AdoptOutcome::Lost(LossReason::NeverStarted) if stored.phase == Phase::Starting => {
+                self.unconfirmed_inputs.push((name, TaskInput::NotStarted));
             }
-            Adopted::Lost(_) if matches!(stored.phase, Phase::Waiting | Phase::RestartDelay) => {}
-            Adopted::Lost(reason) => {
+            AdoptOutcome::Lost(_) if matches!(stored.phase, Phase::Waiting | Phase::RestartDelay) => {}
+            AdoptOutcome::Lost(reason) => {
                 let message = format!("failed to restore task: {reason}");
-                self.unconfirmed_inputs.push((name, Input::ProcessLost { message }));
+                self.unconfirmed_inputs.push((name, TaskInput::ProcessLost { message }));
             }
         }
     }
 
     /// Feeds the results to the state machine. For a suspended allocation they wait until the servers confirm it.
-    fn apply_adopted(&mut self, inputs: Vec<(Text, Input)>) {
+    fn apply_adopted(&mut self, inputs: Vec<(Text, TaskInput)>) {
         if self.machine.is_suspended() {
             self.unconfirmed_inputs.extend(inputs);
             return;
         }
-        let (found, ended): (Vec<_>, Vec<_>) =
-            inputs.into_iter().partition(|(_, input)| matches!(input, Input::Adopted { .. }));
-        self.input(AllocationInput::AdoptedTasks(found));
-        for (name, input) in ended {
-            self.input(AllocationInput::Task(name, input));
+        let (adopted, exits): (Vec<_>, Vec<_>) =
+            inputs.into_iter().partition(|(_, input)| matches!(input, TaskInput::Adopted { .. }));
+        self.handle_input(AllocationInput::AdoptedTasks(adopted));
+        for (name, input) in exits {
+            self.handle_input(AllocationInput::Task(name, input));
         }
     }
 }

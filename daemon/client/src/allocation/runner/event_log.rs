@@ -2,7 +2,7 @@
 
 use nomadd_model::{TaskEvent, TaskEventKind as Kind, detail};
 
-use super::Runner;
+use super::AllocRunner;
 use crate::allocation::task::TaskMachine;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -12,18 +12,20 @@ enum Severity {
     Warn,
 }
 
-impl Runner {
+impl AllocRunner {
     pub(super) fn log_new_events(&mut self) {
         for (task, event) in self.machine.take_new_events() {
             let (alloc_id, job) = (self.shared.id, &self.assigned.allocation.job_id);
             let is_killed = self.machine.tasks().get(&task).is_some_and(TaskMachine::is_being_killed);
             // The desired state still describes the run that has just exited, because it is updated after this.
             let was_stopped = is_killed || self.task_runners.get(&task).is_some_and(|runner| runner.is_stopping());
-            let (severity, what) = classify(&event, was_stopped);
+            let (severity, message) = classify(&event, was_stopped);
             match severity {
-                Severity::Debug => tracing::debug!(%job, %task, %alloc_id, event = event.display_message(), "{what}"),
-                Severity::Info => tracing::info!(%job, %task, %alloc_id, event = event.display_message(), "{what}"),
-                Severity::Warn => tracing::warn!(%job, %task, %alloc_id, event = event.display_message(), "{what}"),
+                Severity::Debug => {
+                    tracing::debug!(%job, %task, %alloc_id, event = event.display_message(), "{message}")
+                }
+                Severity::Info => tracing::info!(%job, %task, %alloc_id, event = event.display_message(), "{message}"),
+                Severity::Warn => tracing::warn!(%job, %task, %alloc_id, event = event.display_message(), "{message}"),
             }
         }
     }
@@ -55,7 +57,7 @@ mod tests {
 
     #[test]
     fn an_exit_is_a_warning_only_if_the_task_failed_by_itself() {
-        let exit = |code: i32| TaskEvent::new(Kind::Terminated, Time(1)).with(detail::EXIT_CODE, code);
+        let exit = |code: i32| TaskEvent::new(Kind::Terminated, Time(1)).with_detail(detail::EXIT_CODE, code);
         assert_eq!(classify(&exit(0), false), (Severity::Info, "task exited"));
         assert_eq!(classify(&exit(130), true), (Severity::Info, "task stopped"));
         assert_eq!(classify(&exit(1), false), (Severity::Warn, "task failed"));

@@ -7,46 +7,47 @@ use std::time::Duration;
 
 use nomadd_text::error_chain;
 
-use super::Runner;
-use super::host_shutdown::Host;
+use super::AllocRunner;
+use super::host_shutdown::HostState;
 use crate::allocation::machine::AllocationInput;
-use crate::allocation::shared::{SharedAlloc, group_of};
+use crate::allocation::shared::{SharedAlloc, job_and_group};
 use crate::context::Context;
-use crate::hooks::{self, AllocEnd, AllocHandle, AllocHook, AllocOrigin};
+use crate::hooks::{self, AllocHandle, AllocHook, AllocOrigin, PostrunReason};
 
 /// How long the `prerun` of a restored allocation runs before it can be cancelled.
 const RESTORE_GRACE: Duration = Duration::from_secs(2);
 /// How long clean-up may delay the report that an allocation is terminal.
-const REPORT_DELAY: Duration = Duration::from_secs(2);
+const MAX_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// How much longer clean-up may take when the host or a `-dev` agent shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// The hooks of an allocation, and which of their calls are due.
 #[derive(Default)]
 pub(super) struct Hooks {
-    list: Vec<(Box<dyn AllocHook>, AllocHandle)>,
+    entries: Vec<(Box<dyn AllocHook>, AllocHandle)>,
     update_due: bool,
-    pre_killed: bool,
+    pre_kill_done: bool,
     /// How many restarts of all tasks are in progress, and whether `pre_restart` has run for them.
-    restarts: usize,
-    pre_restarted: bool,
+    restarts_in_progress: usize,
+    pre_restart_done: bool,
 }
 
 impl std::fmt::Debug for Hooks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.list.iter().map(|(hook, _)| hook.name())).finish()
+        f.debug_list().entries(self.entries.iter().map(|(hook, _)| hook.name())).finish()
     }
 }
 
 impl Hooks {
     pub(super) fn new(context: &Arc<Context>, shared: &Arc<SharedAlloc>) -> Self {
         let assigned = shared.assigned();
-        let built = group_of(&assigned).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
-        let list = built.into_iter().map(|hook| {
+        let alloc_hooks =
+            job_and_group(&assigned).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
+        let entries = alloc_hooks.into_iter().map(|hook| {
             let handle = AllocHandle::new(context, shared, hook.name());
             (hook, handle)
         });
-        Self { list: list.collect(), ..Self::default() }
+        Self { entries: entries.collect(), ..Self::default() }
     }
 
     pub(super) fn schedule_update(&mut self) {
@@ -54,31 +55,31 @@ impl Hooks {
     }
 
     pub(super) fn begin_restart(&mut self) {
-        self.restarts += 1;
+        self.restarts_in_progress += 1;
     }
 
     pub(super) fn end_restart(&mut self) {
-        self.restarts = self.restarts.saturating_sub(1);
+        self.restarts_in_progress = self.restarts_in_progress.saturating_sub(1);
     }
 
     pub(super) async fn destroy(self) {
-        for (mut hook, alloc) in self.list.into_iter().rev() {
+        for (mut hook, alloc) in self.entries.into_iter().rev() {
             hook.destroy(&alloc).await;
         }
     }
 }
 
-impl Runner {
+impl AllocRunner {
     /// Runs the `prerun` hooks, and breaks if the allocation is stopped meanwhile. After an error the tasks that have not started
     /// fail, and those that are running go on.
     pub(super) async fn prerun(&mut self, origin: AllocOrigin) -> ControlFlow<()> {
-        let mut list = std::mem::take(&mut self.hooks.list);
-        self.hooks.pre_killed = false;
+        let mut entries = std::mem::take(&mut self.hooks.entries);
+        self.hooks.pre_kill_done = false;
         let mut flow = ControlFlow::Continue(());
-        for (hook, alloc) in &mut list {
+        for (hook, alloc) in &mut entries {
             let (name, is_cancellable) = (hook.name(), hook.is_cancellable());
             let call = hook.prerun(alloc, origin);
-            let outcome = if is_cancellable { self.set_up(origin, call).await } else { Some(call.await) };
+            let outcome = if is_cancellable { self.await_prerun(origin, call).await } else { Some(call.await) };
             let Some(outcome) = outcome else {
                 flow = ControlFlow::Break(());
                 break;
@@ -86,20 +87,20 @@ impl Runner {
             if let Err(error) = outcome {
                 let error = error_chain(&*error);
                 tracing::error!(id = %self.shared.id, hook = name, error, "cannot set up an allocation");
-                self.input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
+                self.handle_input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
                 // Tasks that are already running still need what the later hooks restore.
                 if origin != AllocOrigin::Restored {
                     break;
                 }
             }
         }
-        self.hooks.list = list;
+        self.hooks.entries = entries;
         flow
     }
 
     /// Waits for a `prerun` hook unless the allocation is stopped. A restored allocation that is already stopping gets
     /// `RESTORE_GRACE` to restore its existing resources, because its poststop tasks need them.
-    async fn set_up<T>(&mut self, origin: AllocOrigin, step: impl Future<Output = T>) -> Option<T> {
+    async fn await_prerun<T>(&mut self, origin: AllocOrigin, step: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(step);
         if origin == AllocOrigin::Restored
             && let Some(Ok(outcome)) =
@@ -114,49 +115,51 @@ impl Runner {
     pub(super) async fn run_due_hooks(&mut self) {
         let hooks = &mut self.hooks;
         if self.machine.is_stopping() {
-            if !std::mem::replace(&mut hooks.pre_killed, true) {
-                for (hook, alloc) in hooks.list.iter_mut().rev() {
+            if !std::mem::replace(&mut hooks.pre_kill_done, true) {
+                for (hook, alloc) in hooks.entries.iter_mut().rev() {
                     hook.pre_kill(alloc).await;
                 }
             }
             return;
         }
-        let is_restarting = hooks.restarts > 0;
-        if std::mem::replace(&mut hooks.pre_restarted, is_restarting) != is_restarting {
-            for (hook, alloc) in &mut hooks.list {
+        let is_restarting = hooks.restarts_in_progress > 0;
+        if std::mem::replace(&mut hooks.pre_restart_done, is_restarting) != is_restarting {
+            for (hook, alloc) in &mut hooks.entries {
                 if is_restarting { hook.pre_restart(alloc).await } else { hook.post_restart(alloc).await }
             }
         }
         if std::mem::take(&mut hooks.update_due) {
-            for (hook, alloc) in &mut hooks.list {
+            for (hook, alloc) in &mut hooks.entries {
                 hook.update(alloc).await;
             }
         }
     }
 
     /// Shuts down the task runners, then runs the `postrun` hooks in reverse order.
-    pub(super) async fn postrun(&mut self, end: AllocEnd) {
+    pub(super) async fn postrun(&mut self, end_reason: PostrunReason) {
         for control in std::mem::take(&mut self.task_runners).into_values() {
-            self.clean_up(control.shut_down()).await;
+            self.await_cleanup(control.shut_down()).await;
         }
         self.context.node.set_active(self.shared.id, false);
-        for (mut hook, alloc) in std::mem::take(&mut self.hooks.list).into_iter().rev() {
+        for (mut hook, alloc) in std::mem::take(&mut self.hooks.entries).into_iter().rev() {
             let is_cancellable = hook.is_cancellable();
-            let call = hook.postrun(&alloc, end);
-            if is_cancellable { self.clean_up(call).await } else { call.await }
+            let call = hook.postrun(&alloc, end_reason);
+            if is_cancellable { self.await_cleanup(call).await } else { call.await }
         }
     }
 
     /// Waits for a clean-up step. A slow one delays the report to the servers, and a shutdown, only up to a timeout.
-    async fn clean_up(&mut self, step: impl Future<Output = ()>) {
+    async fn await_cleanup(&mut self, step: impl Future<Output = ()>) {
         tokio::pin!(step);
-        if matches!(self.await_unless(|_| false, tokio::time::timeout(REPORT_DELAY, &mut step)).await, Some(Ok(()))) {
+        if matches!(self.await_unless(|_| false, tokio::time::timeout(MAX_REPORT_DELAY, &mut step)).await, Some(Ok(())))
+        {
             return;
         }
         self.publish_state();
         self.report();
-        let is_shutting_down =
-            |runner: &Self| runner.host == Host::ShuttingDown || runner.agent_exits || runner.is_agent_stopping();
+        let is_shutting_down = |runner: &Self| {
+            runner.host_state == HostState::ShuttingDown || runner.agent_exiting || runner.is_agent_stopping()
+        };
         if self.await_unless(is_shutting_down, &mut step).await.is_none() {
             self.await_unless(|_| false, tokio::time::timeout(SHUTDOWN_GRACE, step)).await;
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_text::error_chain;
 
-use super::Runner;
+use super::AllocRunner;
 use super::prev_alloc::dir_access;
 use crate::allocation::machine::AllocationInput;
 use crate::directory::DirectoryError;
@@ -12,7 +12,7 @@ use crate::hooks::AllocOrigin;
 
 /// The state of the host, as it affects the allocation.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Host {
+pub(super) enum HostState {
     /// The agent has just started, and no server has confirmed the allocation yet.
     Unconfirmed,
     /// The servers have confirmed the allocation.
@@ -21,34 +21,34 @@ pub(super) enum Host {
     ShuttingDown,
 }
 
-impl Runner {
+impl AllocRunner {
     /// Stops the tasks. Tasks that have waited for a server's confirmation since the agent started are not started.
-    pub(super) fn host_shutdown(&mut self) {
-        self.host = Host::ShuttingDown;
-        self.input(AllocationInput::HostShutdown);
+    pub(super) fn handle_host_shutdown(&mut self) {
+        self.host_state = HostState::ShuttingDown;
+        self.handle_input(AllocationInput::HostShutdown);
         self.cancel_unconfirmed_inputs();
     }
 
     /// Whether the allocation is ready for the host to shut down.
-    pub(super) fn is_suspended(&self) -> bool {
-        self.host == Host::ShuttingDown && self.machine.is_suspended()
+    pub(super) fn is_ready_for_host_shutdown(&self) -> bool {
+        self.host_state == HostState::ShuttingDown && self.machine.is_suspended()
     }
 
     /// Records that a server has sent the allocation's desired state.
-    pub(super) fn server_responded(&mut self) {
-        if self.host == Host::Unconfirmed {
-            self.host = Host::Up;
+    pub(super) fn mark_confirmed(&mut self) {
+        if self.host_state == HostState::Unconfirmed {
+            self.host_state = HostState::Up;
         }
     }
 
     /// Resumes a suspended allocation once the servers have confirmed it.
-    pub(super) async fn resume(&mut self) {
+    pub(super) async fn resume_if_confirmed(&mut self) {
         // This repeats if the host went down while the tasks were stopping, because that stop is completed first.
-        while self.host == Host::Up && self.machine.is_suspended() {
+        while self.host_state == HostState::Up && self.machine.is_suspended() {
             self.ensure_directories().await;
             if self.prerun(AllocOrigin::Rebooted).await.is_continue() {
                 self.apply_unconfirmed_inputs();
-                self.input(AllocationInput::Resume);
+                self.handle_input(AllocationInput::Resume);
             }
             self.handle_deferred();
         }
@@ -57,8 +57,8 @@ impl Runner {
     /// Recreates missing directories. They may have been on an instance disk that does not survive a power-off.
     async fn ensure_directories(&mut self) {
         let (shared, access) = (Arc::clone(&self.shared), dir_access(&self.assigned));
-        let found = self.context.pool.run(move || {
-            if !shared.directory.shared().is_dir() {
+        let result = self.context.pool.run(move || {
+            if !shared.directory.shared_dir().is_dir() {
                 tracing::warn!(id = %shared.id, "the directories of an allocation are missing; recreating them");
                 shared.directory.build(access)?;
                 // A successor looks for the files here again.
@@ -66,11 +66,11 @@ impl Runner {
             }
             Ok::<_, DirectoryError>(())
         });
-        let found = found.await;
-        if let Ok(Err(error)) = found {
+        let result = result.await;
+        if let Ok(Err(error)) = result {
             let error = error_chain(&error);
             tracing::error!(id = %self.shared.id, error, "cannot create the directories of an allocation");
-            self.input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
+            self.handle_input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
         }
     }
 }

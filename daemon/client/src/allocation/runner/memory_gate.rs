@@ -15,7 +15,7 @@ use crate::allocation::shared::SharedAlloc;
 #[derive(Debug)]
 pub struct MemoryGate {
     /// Each with its memory in MB.
-    others: Vec<(Arc<SharedAlloc>, i64)>,
+    existing: Vec<(Arc<SharedAlloc>, i64)>,
     /// How much memory they may use together when the new allocation starts.
     available_mb: i64,
 }
@@ -25,38 +25,39 @@ impl MemoryGate {
     pub fn if_needed<'a>(
         node: &Node,
         new: &AllocatedResources,
-        others: impl Iterator<Item = &'a Arc<SharedAlloc>>,
+        existing: impl Iterator<Item = &'a Arc<SharedAlloc>>,
     ) -> Option<Self> {
         let (total_mb, reserved_mb) = (node.node_resources.memory.memory_mb, node.reserved_resources.memory.memory_mb);
-        let available_mb =
-            total_mb.saturating_sub(i64::try_from(reserved_mb).unwrap_or(i64::MAX)).saturating_sub(memory(new));
-        let active_allocs = others.filter(|alloc| !alloc.runner.is_closed());
-        let others = active_allocs
-            .map(|alloc| (Arc::clone(alloc), memory(&alloc.lock().assigned.allocation.allocated_resources)));
-        let gate = Self { others: others.collect(), available_mb };
-        (!gate.fits()).then_some(gate)
+        let available_mb = total_mb
+            .saturating_sub(i64::try_from(reserved_mb).unwrap_or(i64::MAX))
+            .saturating_sub(total_memory_mb(new));
+        let active_allocs = existing.filter(|alloc| !alloc.runner.is_closed());
+        let existing = active_allocs
+            .map(|alloc| (Arc::clone(alloc), total_memory_mb(&alloc.lock().assigned.allocation.allocated_resources)));
+        let gate = Self { existing: existing.collect(), available_mb };
+        (!gate.has_enough_memory()).then_some(gate)
     }
 
     /// The stopping allocations, one of which must exit first. Empty if there is enough memory, or if none is stopping:
     /// then the node has less than the servers assume, and waiting would not help.
-    pub fn stopping(&self) -> Vec<&SharedAlloc> {
-        if self.fits() {
+    pub fn stopping_allocs(&self) -> Vec<&SharedAlloc> {
+        if self.has_enough_memory() {
             return Vec::new();
         }
-        self.active().map(|(alloc, _)| &**alloc).filter(|alloc| is_stopping(alloc)).collect()
+        self.active_allocs().map(|(alloc, _)| &**alloc).filter(|alloc| is_stopping(alloc)).collect()
     }
 
-    fn fits(&self) -> bool {
+    fn has_enough_memory(&self) -> bool {
         let active_allocs: BTreeMap<AllocationId, i64> =
-            self.active().map(|(alloc, memory_mb)| (alloc.id, *memory_mb)).collect();
-        self.active().fold(0i64, |sum, (alloc, memory_mb)| {
+            self.active_allocs().map(|(alloc, memory_mb)| (alloc.id, *memory_mb)).collect();
+        self.active_allocs().fold(0i64, |sum, (alloc, memory_mb)| {
             sum.saturating_add(additional_memory(alloc, *memory_mb, &active_allocs))
         }) <= self.available_mb
     }
 
     /// The allocations that are not terminal.
-    fn active(&self) -> impl Iterator<Item = &(Arc<SharedAlloc>, i64)> {
-        self.others.iter().filter(|(alloc, _)| !alloc.runner.is_closed())
+    fn active_allocs(&self) -> impl Iterator<Item = &(Arc<SharedAlloc>, i64)> {
+        self.existing.iter().filter(|(alloc, _)| !alloc.runner.is_closed())
     }
 }
 
@@ -86,7 +87,7 @@ fn is_stopping(alloc: &SharedAlloc) -> bool {
 }
 
 /// The memory of an allocation in MB, as the servers count it: tasks that never run together share it.
-fn memory(resources: &AllocatedResources) -> i64 {
+fn total_memory_mb(resources: &AllocatedResources) -> i64 {
     let [mut sidecars, mut prestart, mut main, mut poststop] = [0i64; 4];
     for (name, task) in &resources.tasks {
         let phase = match resources.task_lifecycles.get(name).and_then(Option::as_ref) {
@@ -101,9 +102,9 @@ fn memory(resources: &AllocatedResources) -> i64 {
 }
 
 /// Waits until one of the allocations is terminal.
-pub async fn wait_for_any(all: &[&SharedAlloc]) {
-    let mut ends: Vec<_> = all.iter().map(|alloc| Box::pin(alloc.runner.closed())).collect();
-    poll_fn(|context| match ends.iter_mut().any(|end| end.as_mut().poll(context).is_ready()) {
+pub async fn wait_for_any(allocs: &[&SharedAlloc]) {
+    let mut closed_futures: Vec<_> = allocs.iter().map(|alloc| Box::pin(alloc.runner.closed())).collect();
+    poll_fn(|context| match closed_futures.iter_mut().any(|closed| closed.as_mut().poll(context).is_ready()) {
         true => Poll::Ready(()),
         false => Poll::Pending,
     })
@@ -120,7 +121,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::allocation::shared::Message;
+    use crate::allocation::shared::RunnerMessage;
     use crate::directory::AllocationDirectory;
 
     fn resources(tasks: &[(&str, i64)]) -> AllocatedResources {
@@ -134,7 +135,11 @@ mod tests {
     }
 
     /// An allocation that becomes terminal when the returned receiver is dropped.
-    fn on_node(number: u8, memory_mb: i64, desired: DesiredStatus) -> (Arc<SharedAlloc>, mpsc::Receiver<Message>) {
+    fn existing_alloc(
+        number: u8,
+        memory_mb: i64,
+        desired: DesiredStatus,
+    ) -> (Arc<SharedAlloc>, mpsc::Receiver<RunnerMessage>) {
         let id = AllocationId([number; 16]);
         let allocated_resources = Arc::new(resources(&[("t", memory_mb)]));
         let allocation = Allocation { id, desired_status: desired, allocated_resources, ..Allocation::default() };
@@ -153,37 +158,43 @@ mod tests {
             node.reserved_resources.memory.memory_mb = 100;
             node
         };
-        let (running, _inbox) = on_node(1, 300, DesiredStatus::Run);
-        let (evicted, evicted_inbox) = on_node(2, 400, DesiredStatus::Evict);
-        let (failed, failed_inbox) = on_node(3, 300, DesiredStatus::Run);
+        let (running, _inbox) = existing_alloc(1, 300, DesiredStatus::Run);
+        let (evicted, evicted_inbox) = existing_alloc(2, 400, DesiredStatus::Evict);
+        let (failed, failed_inbox) = existing_alloc(3, 300, DesiredStatus::Run);
         failed.lock().client_state.client_status = ClientStatus::Failed;
         let others = [running, evicted, failed];
         let new = resources(&[("t", 200)]);
-        assert!(MemoryGate::if_needed(&node(1300), &new, others.iter()).is_none(), "the node should have enough memory for all allocations");
+        assert!(
+            MemoryGate::if_needed(&node(1300), &new, others.iter()).is_none(),
+            "the node should have enough memory for all allocations"
+        );
 
         let gate = MemoryGate::if_needed(&node(1000), &new, others.iter()).unwrap();
-        let small = MemoryGate::if_needed(&node(500), &new, others.iter()).unwrap();
-        let stopping = |gate: &MemoryGate| gate.stopping().iter().map(|alloc| alloc.id.0[0]).collect::<Vec<_>>();
+        let small_node_gate = MemoryGate::if_needed(&node(500), &new, others.iter()).unwrap();
+        let stopping = |gate: &MemoryGate| gate.stopping_allocs().iter().map(|alloc| alloc.id.0[0]).collect::<Vec<_>>();
         assert_eq!(stopping(&gate), [2, 3]);
         drop(failed_inbox);
         assert_eq!(
-            (stopping(&gate), stopping(&small)),
+            (stopping(&gate), stopping(&small_node_gate)),
             (vec![], vec![2]),
             "one exit frees enough memory on the larger node"
         );
         drop(evicted_inbox);
-        assert_eq!(stopping(&small), [0u8; 0], "the gate should not wait for a running allocation");
+        assert_eq!(stopping(&small_node_gate), [0u8; 0], "the gate should not wait for a running allocation");
     }
 
     #[test]
     fn a_waiting_successor_needs_no_memory_beyond_its_predecessors() {
         let mut node = Node::default();
         node.node_resources.memory.memory_mb = 1000;
-        let (old, _old_inbox) = on_node(1, 400, DesiredStatus::Stop);
-        let (next, _next_inbox) = on_node(2, 400, DesiredStatus::Run);
+        let (old, _old_inbox) = existing_alloc(1, 400, DesiredStatus::Stop);
+        let (next, _next_inbox) = existing_alloc(2, 400, DesiredStatus::Run);
         let others = [old, Arc::clone(&next)];
         let new = resources(&[("t", 300)]);
-        assert!(MemoryGate::if_needed(&node, &new, others.iter()).is_some(), "two running allocations should each count their memory");
+        assert!(
+            MemoryGate::if_needed(&node, &new, others.iter()).is_some(),
+            "two running allocations should each count their memory"
+        );
         {
             let mut view = next.lock();
             view.has_directories = false;
@@ -203,6 +214,6 @@ mod tests {
         ] {
             allocated.task_lifecycles.insert(name.into(), Some(TaskLifecycle { hook: hook.to_owned(), sidecar }));
         }
-        assert_eq!(memory(&allocated), 350);
+        assert_eq!(total_memory_mb(&allocated), 350);
     }
 }

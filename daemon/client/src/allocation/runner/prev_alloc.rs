@@ -12,12 +12,12 @@ use nomadd_model::{AllocatedResources, Allocation, AllocationId, Task, TaskGroup
 use nomadd_rpc::AssignedAllocation;
 use nomadd_text::error_chain;
 
-use super::Runner;
+use super::AllocRunner;
 use super::memory_gate::{self, MemoryGate};
-use crate::allocation::disk_migration::{self, Fetch, MigrationError};
+use crate::allocation::disk_migration::{self, MigrationError, MigrationParams};
 use crate::allocation::machine::AllocationInput;
-use crate::allocation::rules::Role;
-use crate::allocation::shared::{Hold, Message, RequestError, SharedAlloc, group_of};
+use crate::allocation::rules::LifecycleRole;
+use crate::allocation::shared::{FileHold, RequestError, RunnerMessage, SharedAlloc, job_and_group};
 use crate::allocation::sticky_disk;
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, DirAccess};
@@ -39,20 +39,20 @@ pub struct StartBarrier {
     /// Stopping allocations on this node whose ports and memory the new one gets.
     pub stopping: Vec<Arc<SharedAlloc>>,
     /// Set if the node has too little memory for the existing allocations and the new one.
-    pub gate: Option<MemoryGate>,
+    pub memory_gate: Option<MemoryGate>,
     /// The predecessor, if it is on another node and may still write to the volumes.
     pub remote_predecessor: Option<AllocationId>,
     /// The predecessor whose ephemeral disk is taken over.
-    pub files: Option<Previous>,
+    pub disk_source: Option<Predecessor>,
 }
 
 /// The allocation that another one replaces.
 #[derive(Debug)]
-pub enum Previous {
+pub enum Predecessor {
     /// On this node, followed by its own predecessors. It is also in [`StartBarrier::stopping`].
-    Here(Vec<(Arc<SharedAlloc>, Hold)>),
+    Local(Vec<(Arc<SharedAlloc>, FileHold)>),
     /// On another node, or garbage collected.
-    Elsewhere(AllocationId),
+    Remote(AllocationId),
 }
 
 /// Whether `new` must wait for `old` on the same node to stop. The servers give it the resources of its predecessor, of
@@ -73,24 +73,24 @@ pub fn must_wait_for(old: &Allocation, new: &Allocation, share_volumes: bool) ->
 
 /// Whether two allocations share a port or a core. The servers release all resources of a stopping allocation, so a
 /// port that its successor does not need can go to another job at once.
-fn share_ports_or_cores(one: &AllocatedResources, other: &AllocatedResources) -> bool {
-    let mut cores = one.tasks.values().flat_map(|task| &task.cpu.reserved_cores);
-    ports(one).any(|port| ports(other).any(|other_port| other_port == port))
-        || cores.any(|core| other.tasks.values().any(|task| task.cpu.reserved_cores.contains(core)))
+fn share_ports_or_cores(left: &AllocatedResources, right: &AllocatedResources) -> bool {
+    let mut cores = left.tasks.values().flat_map(|task| &task.cpu.reserved_cores);
+    host_ports(left).any(|port| host_ports(right).any(|other_port| other_port == port))
+        || cores.any(|core| right.tasks.values().any(|task| task.cpu.reserved_cores.contains(core)))
 }
 
 /// The addresses and ports of an allocation: the group's, and those of legacy task-level networks.
-fn ports(resources: &AllocatedResources) -> impl Iterator<Item = (&str, i64)> {
-    let shared = resources.shared.ports.iter().map(|port| (port.host_ip.as_str(), port.value));
+fn host_ports(resources: &AllocatedResources) -> impl Iterator<Item = (&str, i64)> {
+    let group_ports = resources.shared.ports.iter().map(|port| (port.host_ip.as_str(), port.value));
     let task_ports = resources.tasks.values().flat_map(|task| &task.networks).flat_map(|network| {
         let ports = network.reserved_ports.iter().chain(&network.dynamic_ports);
         ports.map(|port| (network.ip.as_str(), port.value))
     });
-    shared.chain(task_ports)
+    group_ports.chain(task_ports)
 }
 
 /// Whether the tasks of a group write to volumes. Hosts may share these, as with NFS, and two writers must not overlap.
-pub fn has_volumes(group: &TaskGroup) -> bool {
+pub fn writes_to_volumes(group: &TaskGroup) -> bool {
     let has_driver_mounts =
         |task: &Task| ["volumes", "mounts", "mount"].iter().any(|key| task.config.contains_key(*key));
     group.volumes.values().any(|volume| !volume.read_only) || group.tasks.iter().any(has_driver_mounts)
@@ -98,7 +98,7 @@ pub fn has_volumes(group: &TaskGroup) -> bool {
 
 /// How the tasks of an allocation access their directories.
 pub(super) fn dir_access(assigned: &AssignedAllocation) -> DirAccess {
-    let tasks = group_of(assigned).map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
+    let tasks = job_and_group(assigned).map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
     let on_host = |task: &&Task| Registry::runs_on_host(&task.driver);
     match tasks.iter().find(on_host) {
         None => DirAccess::Mounts,
@@ -107,45 +107,45 @@ pub(super) fn dir_access(assigned: &AssignedAllocation) -> DirAccess {
     }
 }
 
-impl Runner {
+impl AllocRunner {
     /// Waits until the allocation may start, and returns the directory whose files it takes over.
     pub(super) async fn wait_for_predecessors(&mut self, barrier: &mut StartBarrier) -> Option<AllocationDirectory> {
         // A stopped allocation waits too: once it is terminal, the servers reassign resources that these still use.
         for alloc in &barrier.stopping {
-            let mut reported = String::new();
+            let mut last_message = String::new();
             while self
                 .await_unless(Self::is_host_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, alloc.runner.closed()))
                 .await?
                 .is_err()
             {
                 let message = waiting_message(alloc);
-                if message != reported {
-                    reported.clone_from(&message);
+                if message != last_message {
+                    last_message.clone_from(&message);
                     self.emit_setup_message(message);
                 }
             }
         }
-        if let Some(gate) = barrier.gate.take() {
+        if let Some(gate) = barrier.memory_gate.take() {
             self.wait_for_memory(&gate).await;
         }
         if let Some(previous) = barrier.remote_predecessor {
             let context = Arc::clone(&self.context);
             // A stopped allocation waits too, because its successor waits only for it. An allocation that the servers
             // do not know, or whose node is lost, counts as stopped.
-            let mut ended = Box::pin(disk_migration::wait_until_stopped(&context, previous));
+            let mut stopped = Box::pin(disk_migration::wait_until_stopped(&context, previous));
             if self
-                .await_unless(Self::is_agent_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, &mut ended))
+                .await_unless(Self::is_agent_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, &mut stopped))
                 .await?
                 .is_err()
             {
                 self.emit_setup_message(format!(
                     "Waiting for allocation {previous} to stop on its node, because it may write to the same volumes"
                 ));
-                drop(self.await_unless(Self::is_agent_stopping, ended).await?);
+                drop(self.await_unless(Self::is_agent_stopping, stopped).await?);
             }
         }
-        let remote_previous = match barrier.files.as_mut()? {
-            Previous::Here(chain) => {
+        let remote_previous = match barrier.disk_source.as_mut()? {
+            Predecessor::Local(chain) => {
                 // A stopped allocation takes the files too, because its successor looks for them here.
                 if let Some(owner_index) = chain.iter().position(|(alloc, _)| alloc.lock().has_directories) {
                     // Release the older predecessors for garbage collection; this one may need their disk space.
@@ -158,7 +158,7 @@ impl Runner {
                 // None of them started, so the files are still with the predecessor of the oldest.
                 chain.last()?.0.lock().assigned.allocation.previous_allocation
             }
-            Previous::Elsewhere(previous) => *previous,
+            Predecessor::Remote(previous) => *previous,
         };
         if remote_previous.is_none() || self.is_cancelled() {
             None
@@ -172,7 +172,7 @@ impl Runner {
     async fn wait_for_memory(&mut self, gate: &MemoryGate) {
         let mut is_reported = false;
         loop {
-            let stopping = gate.stopping();
+            let stopping = gate.stopping_allocs();
             if stopping.is_empty() {
                 return;
             }
@@ -181,7 +181,7 @@ impl Runner {
             let Some(result) = self.await_unless(Self::is_cancelled, any_stopped).await else { return };
             if result.is_err() && !std::mem::replace(&mut is_reported, true) {
                 let ids: Vec<String> =
-                    stopping.iter().take(MAX_NAMED_ALLOCATIONS).map(|one| one.id.to_string()).collect();
+                    stopping.iter().take(MAX_NAMED_ALLOCATIONS).map(|alloc| alloc.id.to_string()).collect();
                 let ids = ids.join(", ");
                 self.emit_setup_message(format!(
                     "Waiting for memory that is still used by stopping allocations: {ids}"
@@ -192,11 +192,11 @@ impl Runner {
 
     /// Creates the directories and the local state. When files are taken over, it retries while the disk is full: a
     /// failure would leave them with an allocation that is garbage collected before the next replacement arrives.
-    pub(super) async fn prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), String> {
+    pub(super) async fn prepare(&mut self, inherited_dir: Option<AllocationDirectory>) -> Result<(), String> {
         let mut is_reported = false;
-        while let Err(error) = self.try_prepare(inherited.clone()).await {
+        while let Err(error) = self.try_prepare(inherited_dir.clone()).await {
             let reason = error_chain(&*error);
-            if inherited.is_none() || !is_disk_full(&*error) {
+            if inherited_dir.is_none() || !is_disk_full(&*error) {
                 return Err(reason);
             }
             if !std::mem::replace(&mut is_reported, true) {
@@ -214,26 +214,26 @@ impl Runner {
 
     /// Emits and reports a task event before the start.
     fn emit_setup_message(&mut self, text: String) {
-        self.input(AllocationInput::SetupMessage(text));
+        self.handle_input(AllocationInput::SetupMessage(text));
         self.publish_state();
         self.report();
     }
 
-    async fn try_prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), PrepareError> {
+    async fn try_prepare(&mut self, inherited_dir: Option<AllocationDirectory>) -> Result<(), PrepareError> {
         let (shared, store) = (Arc::clone(&self.shared), self.context.store.clone());
-        let (assigned, progress) = (Arc::clone(&self.assigned), self.machine.stored());
-        self.persisted = Some(progress.clone());
+        let (assigned, progress) = (Arc::clone(&self.assigned), self.machine.to_stored());
+        self.last_persisted = Some(progress.clone());
         let access = dir_access(&assigned);
         // A stopped allocation without inherited files gets no directories, or its successor would look for the files
         // there.
-        let needs_directories = inherited.is_some() || !self.is_cancelled();
+        let needs_directories = inherited_dir.is_some() || !self.is_cancelled();
         let prepared = self.context.pool.run(move || -> Result<(), PrepareError> {
             let directory = &shared.directory;
             if needs_directories {
                 directory.build(access)?;
             }
-            if let (Some(previous), Some((_, group))) = (&inherited, group_of(&assigned))
-                && let Err(error) = sticky_disk::take_over(previous, directory, group)
+            if let (Some(previous), Some((_, group))) = (&inherited_dir, job_and_group(&assigned))
+                && let Err(error) = sticky_disk::move_from_previous(previous, directory, group)
             {
                 if is_disk_full(&error) {
                     return Err(error.into());
@@ -243,8 +243,8 @@ impl Runner {
             }
             // From now on a successor finds the files here.
             shared.lock().has_directories |= needs_directories;
-            disk_migration::clear(directory);
-            Ok(store.begin(&assigned, &progress)?)
+            disk_migration::remove_staging_directory(directory);
+            Ok(store.create_allocation(&assigned, &progress)?)
         });
         prepared.await?
     }
@@ -253,9 +253,9 @@ impl Runner {
         if let Some(orphan) = orphaned_directory(&self.context, previous).await {
             return Some(orphan);
         }
-        let (_, group) = group_of(&self.assigned)?;
+        let (_, group) = job_and_group(&self.assigned)?;
         let migrates = group.ephemeral_disk.migrate;
-        let fetch = Fetch {
+        let params = MigrationParams {
             previous,
             successor: self.shared.id,
             directory: self.shared.directory.clone(),
@@ -264,7 +264,7 @@ impl Runner {
         };
         let fetched = if migrates {
             let context = self.context.clone();
-            let mut fetched = Box::pin(disk_migration::fetch(&context, fetch));
+            let mut fetched = Box::pin(disk_migration::fetch(&context, params));
             match self.await_unless(Self::is_cancelled, tokio::time::timeout(WAIT_EVENT_DELAY, &mut fetched)).await? {
                 Ok(fetched) => fetched,
                 Err(_) => {
@@ -275,7 +275,7 @@ impl Runner {
                 }
             }
         } else {
-            Err(MigrationError::NotHere)
+            Err(MigrationError::MigrateDisabled)
         };
         let error = match fetched {
             Ok(directory) => return Some(directory),
@@ -287,7 +287,7 @@ impl Runner {
             "The files of the previous allocation {previous} could not be migrated, and the task starts without \
              them: {reason}"
         );
-        self.input(AllocationInput::SetupMessage(text));
+        self.handle_input(AllocationInput::SetupMessage(text));
         None
     }
 
@@ -295,69 +295,82 @@ impl Runner {
     pub(super) async fn await_unless<T>(
         &mut self,
         is_aborted: fn(&Self) -> bool,
-        awaited: impl Future<Output = T>,
+        future: impl Future<Output = T>,
     ) -> Option<T> {
-        tokio::pin!(awaited);
+        tokio::pin!(future);
         while !is_aborted(self) {
             tokio::select! {
                 biased;
-                done = &mut awaited => return Some(done),
+                output = &mut future => return Some(output),
                 message = self.inbox.recv() => self.defer(message?),
             }
         }
         None
     }
 
-    fn defer(&mut self, message: Message) {
+    fn defer(&mut self, message: RunnerMessage) {
         match message {
-            Message::Event(..) | Message::ServicesChanged => {
-                self.message(message);
+            RunnerMessage::Event(..) | RunnerMessage::ServicesChanged => {
+                self.handle_message(message);
                 self.publish_state();
                 self.report();
             }
-            Message::Restart(_, reply) if self.machine.is_done() => drop(reply.send(Err(RequestError::ShouldNotRun))),
+            RunnerMessage::RestartRequest(_, reply) if self.machine.is_done() => {
+                drop(reply.send(Err(RequestError::ShouldNotRun)))
+            }
             // No task is running. The caller may have disconnected.
-            Message::Restart(_, reply) | Message::Signal(_, _, reply) if self.shared.is_adoption_finished() => {
+            RunnerMessage::RestartRequest(_, reply) | RunnerMessage::Signal(_, _, reply)
+                if self.shared.is_adoption_finished() =>
+            {
                 drop(reply.send(Err(RequestError::NotRunning)));
             }
             message => {
                 // Only the last message of each kind is kept, which bounds the list.
                 let kind = std::mem::discriminant(&message);
-                self.deferred.retain(|earlier| std::mem::discriminant(earlier) != kind);
-                self.deferred.push(message);
+                self.deferred_messages.retain(|earlier| std::mem::discriminant(earlier) != kind);
+                self.deferred_messages.push(message);
             }
         }
     }
 
     /// Whether a host shutdown arrived before the allocation started.
     pub(super) fn is_host_stopping(&self) -> bool {
-        self.deferred.iter().any(|message| matches!(message, Message::HostShutdown))
+        self.deferred_messages.iter().any(|message| matches!(message, RunnerMessage::HostShutdown))
     }
 
     /// Whether the agent is exiting with all its tasks, and so must not wait for other nodes.
     pub(super) fn is_agent_stopping(&self) -> bool {
-        self.is_host_stopping() || self.deferred.iter().any(|message| matches!(message, Message::End))
+        self.is_host_stopping()
+            || self.deferred_messages.iter().any(|message| matches!(message, RunnerMessage::AgentShutdown))
     }
 
     /// Whether the allocation has been requested to stop, for any reason.
     pub(super) fn is_cancelled(&self) -> bool {
-        let is_stop = |message: &Message| {
-            matches!(message, Message::OutOfContact | Message::End | Message::HostShutdown | Message::Remove)
+        let is_stop = |message: &RunnerMessage| {
+            matches!(
+                message,
+                RunnerMessage::DisconnectTimeout
+                    | RunnerMessage::AgentShutdown
+                    | RunnerMessage::HostShutdown
+                    | RunnerMessage::Remove
+            )
         };
-        self.shared.lock().assigned.allocation.desired_status.is_terminal() || self.deferred.iter().any(is_stop)
+        self.shared.lock().assigned.allocation.desired_status.is_terminal()
+            || self.deferred_messages.iter().any(is_stop)
     }
 }
 
-/// The task event of an allocation that waits for `other` to stop. Only poststop tasks have no time limit, so they are named.
-fn waiting_message(other: &SharedAlloc) -> String {
-    let view = other.lock();
-    let is_poststop = |name: &Text| view.task(name).is_some_and(|task| Role::of(task) == Role::Poststop);
+/// The task event of an allocation that waits for `blocker` to stop. Only poststop tasks have no time limit, so they are named.
+fn waiting_message(blocker: &SharedAlloc) -> String {
+    let view = blocker.lock();
+    let is_poststop =
+        |name: &Text| view.task(name).is_some_and(|task| LifecycleRole::for_task(task) == LifecycleRole::Poststop);
     let mut running = view.client_state.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Running);
-    let message = format!("Waiting for allocation {} to stop", other.id);
+    let message = format!("Waiting for allocation {} to stop", blocker.id);
     match running.find(|(name, _)| is_poststop(name)) {
         Some((name, _)) => format!(
             "{message}: its poststop task \"{name}\" is still running; to end it, run `nomadctl alloc stop -no-shutdown-delay {}`",
-            other.id.short()
+            blocker.id.short()
         ),
         None => message,
     }
@@ -374,8 +387,8 @@ fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
 /// The directory of a local allocation whose state was corrupted by a power loss.
 async fn orphaned_directory(context: &Context, previous: AllocationId) -> Option<AllocationDirectory> {
     let orphan = AllocationDirectory::new(&context.config.alloc_dir, previous);
-    let (store, shared) = (context.store.clone(), orphan.shared());
-    let is_orphaned = context.pool.run(move || shared.is_dir() && !store.has(previous)).await;
+    let (store, shared_dir) = (context.store.clone(), orphan.shared_dir());
+    let is_orphaned = context.pool.run(move || shared_dir.is_dir() && !store.contains(previous)).await;
     is_orphaned.unwrap_or(false).then_some(orphan)
 }
 
@@ -386,75 +399,79 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allocation_waits_for_those_with_its_resources_or_its_name() {
+    fn waits_for_allocations_that_hold_its_resources_or_name() {
         let id = |number| AllocationId::from_random([number; 16]);
-        let of = |number, name: &str| Allocation { id: id(number), name: name.into(), ..Allocation::default() };
-        let with_port = |one: Allocation| {
+        let alloc = |number, name: &str| Allocation { id: id(number), name: name.into(), ..Allocation::default() };
+        let with_port = |allocation: Allocation| {
             let mut resources = AllocatedResources::default();
             resources.shared.ports = vec![PortMapping { value: 8080, ..PortMapping::default() }];
-            Allocation { allocated_resources: Arc::new(resources), ..one }
+            Allocation { allocated_resources: Arc::new(resources), ..allocation }
         };
         let new = Allocation {
             create_index: 20,
             previous_allocation: id(2),
             preempted_allocations: vec![id(3)],
-            ..with_port(of(1, "web.g[0]"))
+            ..with_port(alloc(1, "web.g[0]"))
         };
-        let ended =
-            |index, name| Allocation { desired_status: DesiredStatus::Stop, alloc_modify_index: index, ..of(9, name) };
-        let other_job = Allocation { job_id: "other".into(), ..ended(20, "web.g[0]") };
-        for (old, waits) in [
+        let stopped = |index, name| Allocation {
+            desired_status: DesiredStatus::Stop,
+            alloc_modify_index: index,
+            ..alloc(9, name)
+        };
+        let other_job = Allocation { job_id: "other".into(), ..stopped(20, "web.g[0]") };
+        for (old, must_wait) in [
             (new.clone(), false),
-            (of(2, "web.g[7]"), true),
-            (Allocation { job_id: "other".into(), ..of(3, "other.g[0]") }, true),
-            (of(9, "web.g[0]"), false),
-            (ended(20, "web.g[1]"), true),
-            (ended(10, "web.g[0]"), true),
+            (alloc(2, "web.g[7]"), true),
+            (Allocation { job_id: "other".into(), ..alloc(3, "other.g[0]") }, true),
+            (alloc(9, "web.g[0]"), false),
+            (stopped(20, "web.g[1]"), true),
+            (stopped(10, "web.g[0]"), true),
             // It was stopped in an earlier plan, and keeps its resources until it is terminal.
-            (ended(10, "web.g[1]"), false),
+            (stopped(10, "web.g[1]"), false),
             // Its successor has another port.
             (with_port(other_job.clone()), true),
             // Both run and share the port.
-            (with_port(of(9, "web.g[1]")), false),
+            (with_port(alloc(9, "web.g[1]")), false),
             (other_job, false),
         ] {
-            assert_eq!(must_wait_for(&old, &new, false), waits, "{old:?}");
+            assert_eq!(must_wait_for(&old, &new, false), must_wait, "{old:?}");
         }
-        for (old, waits) in [
-            (ended(10, "web.g[1]"), true),
-            (of(9, "web.g[1]"), false),
-            (Allocation { job_id: "other".into(), ..ended(10, "web.g[1]") }, false),
+        for (old, must_wait) in [
+            (stopped(10, "web.g[1]"), true),
+            (alloc(9, "web.g[1]"), false),
+            (Allocation { job_id: "other".into(), ..stopped(10, "web.g[1]") }, false),
         ] {
-            assert_eq!(must_wait_for(&old, &new, true), waits, "with volumes: {old:?}");
+            assert_eq!(must_wait_for(&old, &new, true), must_wait, "with volumes: {old:?}");
         }
     }
 
     #[test]
-    fn a_port_is_the_same_whether_a_group_has_it_or_a_task_alone() {
+    fn group_and_task_level_ports_conflict_with_each_other() {
         let ip = "10.0.0.1";
-        let of_group = |value| {
+        let group_port = |value| {
             let mut resources = AllocatedResources::default();
             resources.shared.ports = vec![PortMapping { host_ip: ip.into(), value, ..PortMapping::default() }];
             resources
         };
-        let of_task = |reserved: &[i64], dynamic: &[i64]| {
+        let task_ports = |reserved: &[i64], dynamic: &[i64]| {
             let ports = |values: &[i64]| values.iter().map(|value| Port { value: *value, ..Port::default() }).collect();
             let (reserved_ports, dynamic_ports) = (ports(reserved), ports(dynamic));
             let network =
                 NetworkResource { ip: ip.to_owned(), reserved_ports, dynamic_ports, ..NetworkResource::default() };
-            let own = AllocatedTaskResources { networks: vec![network], ..AllocatedTaskResources::default() };
+            let task_resources =
+                AllocatedTaskResources { networks: vec![network], ..AllocatedTaskResources::default() };
             let mut resources = AllocatedResources::default();
-            resources.tasks.insert("t".into(), own);
+            resources.tasks.insert("t".into(), task_resources);
             resources
         };
-        for (one, other, expected) in [
-            (of_task(&[8080], &[]), of_task(&[], &[8080]), true),
-            (of_task(&[8080], &[23_000]), of_group(23_000), true),
-            (of_group(8080), of_task(&[8080], &[23_000]), true),
-            (of_task(&[8080], &[23_000]), of_task(&[8081], &[23_001]), false),
-            (of_task(&[8080], &[]), of_group(8081), false),
+        for (left, right, expected) in [
+            (task_ports(&[8080], &[]), task_ports(&[], &[8080]), true),
+            (task_ports(&[8080], &[23_000]), group_port(23_000), true),
+            (group_port(8080), task_ports(&[8080], &[23_000]), true),
+            (task_ports(&[8080], &[23_000]), task_ports(&[8081], &[23_001]), false),
+            (task_ports(&[8080], &[]), group_port(8081), false),
         ] {
-            assert_eq!(share_ports_or_cores(&one, &other), expected, "{one:?} {other:?}");
+            assert_eq!(share_ports_or_cores(&left, &right), expected, "{left:?} {right:?}");
         }
     }
 }

@@ -3,13 +3,13 @@
 use nomadd_model::{AllocNetworkStatus, AllocationId, ClientStatus, TaskStatus, Time};
 use nomadd_rpc::AllocationUpdate;
 
-use super::Runner;
+use super::AllocRunner;
 use crate::allocation::network;
-use crate::allocation::shared::group_of;
+use crate::allocation::shared::job_and_group;
 use crate::environment::has_own_network;
 use crate::updates::Urgency;
 
-impl Runner {
+impl AllocRunner {
     /// Updates the state that other parts of the client read.
     pub(super) fn publish_state(&mut self) {
         let (client_status, description) = self.machine.status();
@@ -17,7 +17,7 @@ impl Runner {
             id: self.shared.id,
             client_status,
             client_description: description.into(),
-            task_states: self.machine.states(),
+            task_states: self.machine.task_states(),
             deployment_status: self.machine.health().cloned(),
             network_status: self.network_status(),
             services: None,
@@ -29,29 +29,30 @@ impl Runner {
     /// Queues an update if the state has changed. A suspended allocation reports nothing, because the servers may have
     /// a newer status.
     pub(super) fn report(&mut self) {
-        if self.machine.is_suspended() && self.reported.is_none() {
+        if self.machine.is_suspended() && self.last_reported.is_none() {
             return;
         }
         let update = self.shared.lock().client_state.clone();
         let status = update.client_status;
         let services = self.changed_services();
-        let urgency = match &self.reported {
-            _ if services.is_some() => Urgency::Now,
+        let urgency = match &self.last_reported {
+            _ if services.is_some() => Urgency::Immediate,
             Some(reported) if *reported == update => return,
-            Some(reported) if is_equivalent_for_scheduling(reported, &update) => Urgency::Soon,
-            None if status == ClientStatus::Pending && self.server_status() == status => Urgency::Soon,
-            _ => Urgency::Now,
+            Some(reported) if is_equivalent_for_scheduling(reported, &update) => Urgency::Batched,
+            None if status == ClientStatus::Pending && self.server_status() == status => Urgency::Batched,
+            _ => Urgency::Immediate,
         };
         let time = self.context.runtime.clock.now();
         self.context.updates.put(AllocationUpdate { time, services, ..update.clone() }, urgency);
-        self.reported = Some(update);
+        self.last_reported = Some(update);
     }
 
     /// The status of the allocation's own network while it exists. In the host's network it is empty, as in Nomad.
     pub(super) fn network_status(&self) -> Option<AllocNetworkStatus> {
-        let namespace_status = network::current(&self.context, &self.assigned).as_deref().and_then(network::status);
-        let uses_host = group_of(&self.assigned).is_some_and(|(_, group)| !has_own_network(group));
-        namespace_status.or_else(|| uses_host.then(AllocNetworkStatus::default))
+        let namespace_status =
+            network::current_attachment(&self.context, &self.assigned).as_deref().and_then(network::to_network_status);
+        let uses_host_network = job_and_group(&self.assigned).is_some_and(|(_, group)| !has_own_network(group));
+        namespace_status.or_else(|| uses_host_network.then(AllocNetworkStatus::default))
     }
 
     /// The client status that the servers had when they last sent the allocation.
@@ -73,12 +74,12 @@ pub fn failure_update(id: AllocationId, error: &str, time: Time) -> AllocationUp
 
 /// Whether two updates differ only in ways that the servers do not act on.
 fn is_equivalent_for_scheduling(earlier: &AllocationUpdate, later: &AllocationUpdate) -> bool {
-    let healthy = |update: &AllocationUpdate| update.deployment_status.as_ref().and_then(|status| status.healthy);
-    let running = |update: &AllocationUpdate| {
+    let health = |update: &AllocationUpdate| update.deployment_status.as_ref().and_then(|status| status.healthy);
+    let running_count = |update: &AllocationUpdate| {
         update.task_states.values().filter(|state| state.state == TaskStatus::Running).count()
     };
     earlier.client_status == later.client_status
         && earlier.client_description == later.client_description
-        && healthy(earlier) == healthy(later)
-        && running(earlier) == running(later)
+        && health(earlier) == health(later)
+        && running_count(earlier) == running_count(later)
 }

@@ -5,84 +5,88 @@ use nomadd_runtime::TaskKind;
 use nomadd_supervisor::{Handle, signals};
 use tokio::sync::oneshot;
 
-use super::Runner;
+use super::AllocRunner;
 use crate::allocation::machine::AllocationInput;
-use crate::allocation::shared::{Message, Reply, RequestError, Restart, group_of};
+use crate::allocation::shared::{ReplySender, RequestError, RestartRequest, RunnerMessage, job_and_group};
 use crate::allocation::task::{Phase, TaskMachine};
 
-impl Runner {
+impl AllocRunner {
     /// Restarts tasks. Unless only one is restarted, the group's services are deregistered for the group's `shutdown_delay` and
     /// until the old processes have exited. The restart continues if the caller disconnects, or they would stay deregistered.
-    pub(super) fn prepare_restart(&mut self, which: Restart, reply: Reply) {
-        let group = group_of(&self.assigned).map(|(_, group)| group).filter(|group| !group.services.is_empty());
-        let delay = group.map(|group| group.shutdown_delay.unwrap_or_default()).filter(|delay| match which {
-            Restart::All => true,
-            Restart::Running | Restart::ByHook(..) => delay.0 > 0,
-            Restart::Task(_) => false,
+    pub(super) fn prepare_restart(&mut self, request: RestartRequest, reply: ReplySender) {
+        let group = job_and_group(&self.assigned).map(|(_, group)| group).filter(|group| !group.services.is_empty());
+        let delay = group.map(|group| group.shutdown_delay.unwrap_or_default()).filter(|delay| match request {
+            RestartRequest::AllTasks => true,
+            RestartRequest::RunningTasks | RestartRequest::ByHook(..) => delay.0 > 0,
+            RestartRequest::Task(_) => false,
         });
-        let Some(delay) = delay.filter(|_| !self.machine.is_stopping()) else { return self.restart(which, reply) };
+        let Some(delay) = delay.filter(|_| !self.machine.is_stopping()) else { return self.restart(request, reply) };
         if delay.0 > 0 {
-            let event = TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with(detail::DELAY, delay.as_nanos());
-            self.input(AllocationInput::Event(None, event));
+            let event =
+                TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with_detail(detail::DELAY, delay.as_nanos());
+            self.handle_input(AllocationInput::Event(None, event));
         }
         let (delay, runner) = (delay.to_std(), self.shared.runner.clone());
         self.hooks.begin_restart();
-        self.tasks.spawn(TaskKind::Request, async move {
-            let (restarted, outcome) = oneshot::channel();
+        self.background_tasks.spawn(TaskKind::Request, async move {
+            let (outcome_sender, outcome) = oneshot::channel();
             drop(tokio::time::timeout(delay, runner.closed()).await);
             // A runner that has exited drops the message, and with it the sender of the outcome.
-            drop(runner.send(Message::RestartNow(which, restarted)).await);
+            drop(runner.send(RunnerMessage::RestartNow(request, outcome_sender)).await);
             let outcome = outcome.await.unwrap_or(Err(RequestError::ShouldNotRun));
-            drop(runner.send(Message::RestartedAll).await);
+            drop(runner.send(RunnerMessage::RestartFinished).await);
             drop(reply.send(outcome));
         });
     }
 
     /// Restarts tasks, and replies when the old processes have exited. Scripts use that for rolling restarts, and would
     /// otherwise mistake an old process for the new one.
-    pub(super) fn restart(&mut self, which: Restart, mut reply: Reply) {
+    pub(super) fn restart(&mut self, request: RestartRequest, mut reply: ReplySender) {
         let tasks = self.machine.tasks();
-        let refused = match &which {
-            Restart::Task(task) if !tasks.contains_key(task) => Some(RequestError::UnknownTask(task.to_string())),
+        let rejection = match &request {
+            RestartRequest::Task(task) if !tasks.contains_key(task) => {
+                Some(RequestError::UnknownTask(task.to_string()))
+            }
             _ if self.machine.is_stopping() => Some(RequestError::ShouldNotRun),
-            Restart::Task(task) if tasks.get(task).is_none_or(|task| !is_running_or_restarting(task)) => {
+            RestartRequest::Task(task) if tasks.get(task).is_none_or(|task| !is_running_or_restarting(task)) => {
                 Some(RequestError::NotRunning)
             }
             _ => None,
         };
-        if let Some(refused) = refused {
-            drop(reply.send(Err(refused)));
+        if let Some(rejection) = rejection {
+            drop(reply.send(Err(rejection)));
             return;
         }
-        let old = self.running(|name| !matches!(&which, Restart::Task(task) if task != name));
-        self.input(match which {
-            Restart::Running => AllocationInput::Restart(None),
-            Restart::Task(task) => AllocationInput::Restart(Some(task)),
-            Restart::ByHook(reason, mode) => AllocationInput::HookRestart(None, reason, mode),
-            Restart::All => AllocationInput::RestartAll,
+        let old_processes =
+            self.running_handles(|name| !matches!(&request, RestartRequest::Task(task) if task != name));
+        self.handle_input(match request {
+            RestartRequest::RunningTasks => AllocationInput::Restart(None),
+            RestartRequest::Task(task) => AllocationInput::Restart(Some(task)),
+            RestartRequest::ByHook(reason, mode) => AllocationInput::HookRestart(None, reason, mode),
+            RestartRequest::AllTasks => AllocationInput::RestartAll,
         });
-        self.tasks.spawn(TaskKind::Request, async move {
-            let ended = async {
-                for (_, handle) in old {
+        self.background_tasks.spawn(TaskKind::Request, async move {
+            let all_exited = async {
+                for (_, handle) in old_processes {
                     handle.wait().await;
                 }
             };
             tokio::select! {
-                () = ended => drop(reply.send(Ok(()))),
+                () = all_exited => drop(reply.send(Ok(()))),
                 () = reply.closed() => {}
             }
         });
     }
 
     /// The processes of the tasks that match the filter.
-    fn running(&self, wanted: impl Fn(&Text) -> bool) -> Vec<(Text, Handle)> {
+    fn running_handles(&self, predicate: impl Fn(&Text) -> bool) -> Vec<(Text, Handle)> {
         let view = self.shared.lock();
-        let running = view.running.iter().filter(|(name, _)| wanted(name));
+        let running = view.running.iter().filter(|(name, _)| predicate(name));
         running.map(|(name, running)| (name.clone(), running.handle.clone())).collect()
     }
 
-    pub(super) fn signal(&mut self, task: Option<&Text>, signal: &str, reply: Reply) {
-        let running = self.running(|name| task.is_none_or(|task| task == name));
+    pub(super) fn signal(&mut self, task: Option<&Text>, signal: &str, reply: ReplySender) {
+        let running = self.running_handles(|name| task.is_none_or(|task| task == name));
         if let Some(task) = task.filter(|task| !self.machine.tasks().contains_key(*task)) {
             drop(reply.send(Err(RequestError::UnknownTask(task.to_string()))));
             return;
@@ -92,19 +96,19 @@ impl Runner {
             return;
         }
         let signal = if signal.is_empty() { "SIGKILL" } else { signal };
-        let known = signals::number(signal).is_some();
-        for (name, _) in running.iter().filter(|_| known) {
-            self.input(AllocationInput::Signaled(name.clone(), signal.to_owned()));
+        let is_valid_signal = signals::number(signal).is_some();
+        for (name, _) in running.iter().filter(|_| is_valid_signal) {
+            self.handle_input(AllocationInput::Signaled(name.clone(), signal.to_owned()));
         }
         let signal = signal.to_owned();
-        self.tasks.spawn(TaskKind::Request, async move {
+        self.background_tasks.spawn(TaskKind::Request, async move {
             let mut errors = Vec::new();
             for (name, handle) in running {
                 if let Err(error) = handle.signal_by_name(&signal).await {
                     errors.push((name.to_string(), error.to_string()));
                 }
             }
-            drop(reply.send(if errors.is_empty() { Ok(()) } else { Err(RequestError::Tasks(errors)) }));
+            drop(reply.send(if errors.is_empty() { Ok(()) } else { Err(RequestError::SignalFailed(errors)) }));
         });
     }
 }

@@ -3,10 +3,10 @@
 use nomadd_model::ServiceInstance;
 use nomadd_text::error_chain;
 
-use super::Runner;
-use crate::allocation::rules::Role;
+use super::AllocRunner;
+use crate::allocation::rules::LifecycleRole;
 use crate::services::registry::SavedChecks;
-use crate::services::spec::{self, Owner};
+use crate::services::spec::{self, ServiceOwner};
 use crate::store::HookKey;
 
 /// The state of the registry that was last reported and persisted.
@@ -26,7 +26,7 @@ impl ServicesSync {
     }
 }
 
-impl Runner {
+impl AllocRunner {
     fn checks_key(&self) -> HookKey {
         HookKey { allocation: self.shared.id, task: None, hook: "checks" }
     }
@@ -66,15 +66,15 @@ impl Runner {
         let instances = registry.instances()?;
         self.services.reported_revision = registry.revision();
         self.context.services_changed.notify_one();
-        let before = self.services.reported.replace(instances.clone());
-        (before.as_ref() != Some(&instances)).then_some(instances)
+        let previous = self.services.reported.replace(instances.clone());
+        (previous.as_ref() != Some(&instances)).then_some(instances)
     }
 
     /// Saves the state of the checks if it has changed. A write that fails is repeated with the next change.
     pub(super) async fn persist_checks(&mut self) {
         let (revision, saved) = {
             let registry = self.shared.services();
-            (registry.revision(), (registry.revision() != self.services.saved_revision).then(|| registry.saved()))
+            (registry.revision(), (registry.revision() != self.services.saved_revision).then(|| registry.to_saved()))
         };
         let Some(saved) = saved.flatten() else { return };
         self.services.saved_revision = revision;
@@ -93,16 +93,16 @@ impl Runner {
 
     /// The services whose checks keep the allocation from being healthy, including those that are yet to be registered.
     pub(super) fn unhealthy_services(&self) -> Vec<String> {
-        let affects_health = |owner: &Owner| {
+        let affects_health = |owner: &ServiceOwner| {
             let task = owner.as_ref().and_then(|task| self.machine.tasks().get(task));
-            task.is_none_or(|task| !task.is_dead() && task.rules().role != Role::Poststop)
+            task.is_none_or(|task| !task.is_dead() && task.rules().role != LifecycleRole::Poststop)
         };
         let registry = self.shared.services();
-        let unhealthy = |owner: Owner| {
-            registry.unhealthy(&owner, self.assigned.allocation.job_version).unwrap_or_else(|| {
-                let blocks = spec::blocks(&self.assigned, &owner).iter();
-                let checked = blocks.filter(|service| !service.checks.is_empty());
-                checked.map(|service| service.name.clone()).collect()
+        let unhealthy = |owner: ServiceOwner| {
+            registry.unhealthy_services(&owner, self.assigned.allocation.job_version).unwrap_or_else(|| {
+                let blocks = spec::service_blocks(&self.assigned, &owner).iter();
+                let with_checks = blocks.filter(|service| !service.checks.is_empty());
+                with_checks.map(|service| service.name.clone()).collect()
             })
         };
         spec::owners(&self.assigned).into_iter().filter(affects_health).flat_map(unhealthy).collect()

@@ -5,24 +5,24 @@ use std::time::Duration;
 use nomadd_model::Text;
 use nomadd_supervisor::Handle;
 
-use super::Runner;
+use super::AllocRunner;
 use crate::allocation::limits::kill_signal;
 use crate::allocation::machine::TaskAction;
-use crate::allocation::shared::task_of;
+use crate::allocation::shared::find_task;
 use crate::allocation::task::{Action, Phase};
 use crate::allocation::task_runner::TaskControl;
 
 /// The fallback signal for a task whose `kill_signal` is not valid.
 const SIGINT: i32 = 2;
 
-impl Runner {
+impl AllocRunner {
     pub(super) fn spawn_task_runner(&mut self, name: &Text, adopted: Option<Handle>) {
-        let control = TaskControl::spawn(&self.tasks, &self.context, &self.shared, name, adopted);
+        let control = TaskControl::spawn(&self.background_tasks, &self.context, &self.shared, name, adopted);
         self.task_runners.insert(name.clone(), control);
     }
 
     /// Updates the desired state of all task runners from the state machine.
-    pub(super) fn update_task_orders(&mut self, actions: &[TaskAction]) {
+    pub(super) fn update_desired_task_states(&mut self, actions: &[TaskAction]) {
         for TaskAction { task, action } in actions {
             if *action == Action::Start && !self.task_runners.contains_key(task) {
                 self.spawn_task_runner(task, None);
@@ -30,16 +30,16 @@ impl Runner {
         }
         for (name, control) in &self.task_runners {
             let Some(task) = self.machine.tasks().get(name) else { continue };
-            control.order(|orders| {
+            control.modify_desired(|desired| {
                 for TaskAction { action, .. } in actions.iter().filter(|action| action.task == *name) {
                     match action {
-                        Action::Start => (orders.starts, orders.stop) = (orders.starts + 1, None),
-                        Action::Stop => orders.stop = Some(self.kill_config(name)),
+                        Action::Start => (desired.starts, desired.stop) = (desired.starts + 1, None),
+                        Action::Stop => desired.stop = Some(self.kill_config(name)),
                     }
                 }
-                orders.restarts = task.state().restarts;
-                orders.dead = task.is_dead();
-                orders.killing = match task.phase() {
+                desired.restarts = task.state().restarts;
+                desired.dead = task.is_dead();
+                desired.killing = match task.phase() {
                     Phase::Starting => task.is_being_killed(),
                     Phase::ShutdownDelay | Phase::Stopping => true,
                     Phase::Waiting | Phase::Running | Phase::RestartDelay | Phase::Dead => false,
@@ -49,13 +49,13 @@ impl Runner {
     }
 
     /// How often a task was restarted.
-    pub(super) fn restarts(&self, task: &Text) -> u64 {
+    pub(super) fn restart_count(&self, task: &Text) -> u64 {
         self.machine.tasks().get(task).map_or(0, |task| task.state().restarts)
     }
 
     /// The signal that stops a task, and its kill timeout.
     pub(super) fn kill_config(&self, name: &Text) -> (i32, Duration) {
-        let signal = task_of(&self.assigned, name).and_then(|task| kill_signal(task).ok()).unwrap_or(SIGINT);
+        let signal = find_task(&self.assigned, name).and_then(|task| kill_signal(task).ok()).unwrap_or(SIGINT);
         let timeout = self.machine.tasks().get(name).map(|task| task.rules().kill_timeout.to_std());
         (signal, timeout.unwrap_or_default())
     }

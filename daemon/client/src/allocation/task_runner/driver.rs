@@ -12,9 +12,9 @@ use nomadd_text::error_chain;
 use serde_json::Value;
 
 use super::process;
-use crate::allocation::limits::{allowed_cores, cpu_shares, kill_signal, limits};
-use crate::allocation::shared::{SharedAlloc, group_of, task_of};
-use crate::allocation::task::{Exit, Recoverability, StartFailure, Step};
+use crate::allocation::limits::{allowed_cores, cpu_shares, kill_signal, task_limits};
+use crate::allocation::shared::{SharedAlloc, find_task, job_and_group};
+use crate::allocation::task::{Recoverability, StartFailure, StartStep, TaskExit};
 use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, Owner};
@@ -43,18 +43,18 @@ pub async fn start(
     let assigned = shared.assigned();
     let mut notes = std::mem::take(&mut start.notes);
     let task = task_context(context, shared, name, start, attempt.restarts)?;
-    if let Some(wanted) = task_of(&assigned, name).map(|task| task.kill_timeout)
-        && wanted > context.config.max_kill_timeout
+    if let Some(kill_timeout) = find_task(&assigned, name).map(|task| task.kill_timeout)
+        && kill_timeout > context.config.max_kill_timeout
     {
         let limit = context.config.max_kill_timeout;
-        notes.push(format!("kill_timeout {wanted} is capped at {limit} by this node's client.max_kill_timeout"));
+        notes.push(format!("kill_timeout {kill_timeout} is capped at {limit} by this node's client.max_kill_timeout"));
     }
-    let (preparing, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
+    let (pool_context, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
     notes.extend(context.drivers.warnings(&driver, &task));
     let (directory, task_name) = (shared.directory.clone(), name.clone());
     let prepared = context.start_pool.run(move || {
-        let launch = preparing.drivers.prepare(&driver, task)?;
-        let chowned = owner(&launch).map_or(Ok(()), |owner| directory.chown_task_dirs(&task_name, owner));
+        let launch = pool_context.drivers.prepare(&driver, task)?;
+        let chowned = directory_owner(&launch).map_or(Ok(()), |owner| directory.chown_task_dirs(&task_name, owner));
         Ok((launch, chowned))
     });
     let mut launch = match prepared.await {
@@ -63,19 +63,20 @@ pub async fn start(
             destroy_task(context, &assigned, name).await;
             return Err(StartFailure::recoverable(error_chain(&error)));
         }
-        Ok(Err(error)) => return Err(StartFailure::of_driver(&error)),
-        Err(error) => return Err(StartFailure::new(Step::Driver, error, Recoverability::Recoverable)),
+        Ok(Err(error)) => return Err(StartFailure::from_prepare_error(&error)),
+        Err(error) => return Err(StartFailure::new(StartStep::Driver, error, Recoverability::Recoverable)),
     };
     // This comes after the driver's preparation, because its configuration may add limits.
-    if let Launch::Process(process) | Launch::Machine(process) | Launch::Container(process, _) = &mut launch {
+    if let Launch::Process(process) | Launch::VirtualMachine(process) | Launch::Container(process, _) = &mut launch {
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
-        notes.extend(context.supervisor.enforcement().note(&process.limits));
+        notes.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
     }
     // A container joins the namespace by itself.
-    if let Launch::Process(process) | Launch::Machine(process) = &mut launch
+    if let Launch::Process(process) | Launch::VirtualMachine(process) = &mut launch
         && process.container.is_none()
     {
-        process.network = network::current(context, &assigned).and_then(|attached| attached.namespace.clone());
+        process.network =
+            network::current_attachment(context, &assigned).and_then(|alloc_network| alloc_network.namespace.clone());
     }
     match (launch, attempt.resumed_from) {
         (Launch::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), notes)),
@@ -83,8 +84,9 @@ pub async fn start(
             Ok(handle) => Ok((handle, notes)),
             Err(error) => {
                 destroy_task(context, &assigned, name).await;
-                let retry = if error.is_recoverable() { Recoverability::Recoverable } else { Recoverability::Fatal };
-                Err(StartFailure::new(Step::Driver, error.chain(), retry))
+                let recoverability =
+                    if error.is_recoverable() { Recoverability::Recoverable } else { Recoverability::Fatal };
+                Err(StartFailure::new(StartStep::Driver, error.error_chain(), recoverability))
             }
         },
     }
@@ -99,9 +101,9 @@ fn task_context(
     restarts: u64,
 ) -> Result<TaskContext, StartFailure> {
     let assigned = shared.assigned();
-    let missing = || StartFailure::fatal("the task is not in the allocation's group");
-    let ((job, group), task) = group_of(&assigned).zip(task_of(&assigned, name)).ok_or_else(missing)?;
-    let environment = task_env::of_task(context, shared, name).ok_or_else(missing)?;
+    let missing_task = || StartFailure::fatal("the task is not in the allocation's group");
+    let ((job, group), task) = job_and_group(&assigned).zip(find_task(&assigned, name)).ok_or_else(missing_task)?;
+    let environment = task_env::for_task(context, shared, name).ok_or_else(missing_task)?;
     let resources = &assigned.allocation.allocated_resources.tasks;
     let shares = resources.values().map(cpu_shares).sum();
     let TaskStart { mounts, network, image, origin: _, notes: _ } = start;
@@ -112,19 +114,19 @@ fn task_context(
             job: job.id.to_string(),
             group: group.name.to_string(),
             node_id: context.identity.id.to_string(),
-            restart: restarts,
+            restart_count: restarts,
         },
         config: environment.interpolate_value(&Value::Object(task.config.clone())),
         env: environment.variables().clone(),
-        user: task_env::user(context, shared, name),
+        user: task_env::task_user(context, shared, name),
         task_directory: shared.directory.task(name).root,
-        alloc_directory: shared.directory.shared(),
+        alloc_directory: shared.directory.shared_dir(),
         volumes: mounts,
         network,
         image,
         limits: resources
             .get(name)
-            .map(|task_resources| limits(task_resources, shares, &context.node()))
+            .map(|task_resources| task_limits(task_resources, shares, &context.node()))
             .unwrap_or_default(),
         log: LogSpec {
             directory: shared.directory.logs(),
@@ -133,7 +135,7 @@ fn task_context(
             max_file_size_bytes: task.log_config.max_file_size_mb.max(1).unsigned_abs() << 20,
             disabled: task.log_config.disabled,
         },
-        state_directory: context.store.executor(shared.id, name),
+        state_directory: context.store.executor_dir(shared.id, name),
         kill_signal: kill_signal(task)?,
         signal_source: if task.kill_signal.is_empty() { SignalSource::Driver } else { SignalSource::Job },
         kill_timeout: task.kill_timeout.min(context.config.max_kill_timeout).to_std(),
@@ -141,16 +143,16 @@ fn task_context(
 }
 
 /// The owner of a task's directories. A user that does not exist is reported when the process starts.
-fn owner(launch: &Launch) -> Option<Owner> {
+fn directory_owner(launch: &Launch) -> Option<Owner> {
     let spec = match launch {
         Launch::Container(..) => return Some(Owner::Container),
-        Launch::Process(spec) | Launch::Machine(spec) => spec,
+        Launch::Process(spec) | Launch::VirtualMachine(spec) => spec,
         Launch::Mock(_) => return None,
     };
     let user = |uid, gid| Some(Owner::User { uid, gid });
     match (&spec.container, &spec.user) {
         (Some(container), _) => user(container.user.uid, container.user.gid),
-        (None, Some(name)) => users::lookup(name).ok().and_then(|found| user(found.uid, found.gid)),
+        (None, Some(name)) => users::lookup(name).ok().and_then(|account| user(account.uid, account.gid)),
         (None, None) => user(rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),
     }
 }
@@ -169,12 +171,12 @@ pub async fn wait_exit(
     name: &str,
     handle: &Handle,
     emit: impl Fn(DriverEvent),
-) -> Exit {
+) -> TaskExit {
     let (driver, id) = {
         let assigned = shared.assigned();
         (driver_of(&assigned, name).to_owned(), handle_id(&assigned, name))
     };
-    let variables = || task_env::of_task(context, shared, name).unwrap_or_default().variables().clone();
+    let variables = || task_env::for_task(context, shared, name).unwrap_or_default().variables().clone();
     tokio::select! {
         exit = process::wait_exit(handle, &emit) => exit,
         () = context.drivers.monitor(&driver, &id, handle, variables, &emit) => process::wait_exit(handle, &emit).await,
@@ -182,14 +184,14 @@ pub async fn wait_exit(
 }
 
 /// Adds to the message of a failed exit that the disk is full, if it is. A disk that does not respond is not waited for.
-pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, exit: &mut Exit) {
+pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, exit: &mut TaskExit) {
     if exit.code == 0 {
         return;
     }
-    let path = directory.shared();
+    let path = directory.shared_dir();
     let is_full = context.pool.run(move || {
-        rustix::fs::statvfs(&path).is_ok_and(|found| {
-            found.f_bavail.saturating_mul(found.f_frsize) < MIN_FREE_BYTES || found.f_files > 0 && found.f_favail == 0
+        rustix::fs::statvfs(&path).is_ok_and(|stats| {
+            stats.f_bavail.saturating_mul(stats.f_frsize) < MIN_FREE_BYTES || stats.f_files > 0 && stats.f_favail == 0
         })
     });
     if matches!(tokio::time::timeout(Duration::from_secs(1), is_full).await, Ok(Ok(true))) {
@@ -200,10 +202,10 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
 
 /// Removes what the driver created for a task whose process has exited.
 pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation, name: &str) {
-    if task_of(assigned, name).is_some_and(|task| Registry::needs_cleanup(&task.driver)) {
-        let (cleaning, id) = (Arc::clone(context), handle_id(assigned, name));
+    if find_task(assigned, name).is_some_and(|task| Registry::needs_cleanup(&task.driver)) {
+        let (pool_context, id) = (Arc::clone(context), handle_id(assigned, name));
         // The pool stops when the agent exits, and the next agent removes what is left.
-        drop(context.cleanup_pool.run(move || cleaning.drivers.destroy_task(&id)).await);
+        drop(context.cleanup_pool.run(move || pool_context.drivers.destroy_task(&id)).await);
     }
 }
 
@@ -213,7 +215,7 @@ pub fn is_in_process(assigned: &AssignedAllocation, name: &str) -> bool {
 }
 
 fn driver_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> &'a str {
-    task_of(assigned, name).map_or("", |task| &task.driver)
+    find_task(assigned, name).map_or("", |task| &task.driver)
 }
 
 fn handle_id(assigned: &AssignedAllocation, name: &str) -> TaskHandleId {

@@ -68,22 +68,22 @@ const GCE: AttributePaths = &[
 
 /// The attributes of an instance. For AWS the input is an object of strings by path; for the others it is their
 /// metadata document.
-pub(super) fn of(cloud: Cloud, metadata: &Value) -> BTreeMap<String, String> {
+pub(super) fn from_metadata(cloud: Cloud, metadata: &Value) -> BTreeMap<String, String> {
     let paths = match cloud {
         Cloud::Aws => AWS,
         Cloud::Azure => AZURE,
         Cloud::DigitalOcean => DIGITAL_OCEAN,
         Cloud::Gce => GCE,
     };
-    let known = paths.iter().filter_map(|&(name, path)| {
+    let standard = paths.iter().filter_map(|&(name, path)| {
         let value = if cloud == Cloud::Aws { metadata.get(path) } else { metadata.pointer(path) };
-        Some((name.to_owned(), text(value?)?))
+        Some((name.to_owned(), scalar_text(value?)?))
     });
     let user_defined = user_attributes(cloud, metadata).into_iter();
     let user_defined = user_defined
         .filter(|(_, value)| value.len() <= MAX_VALUE_BYTES && !value.contains('\n'))
         .take(MAX_USER_ATTRIBUTES);
-    known.chain(user_defined).filter(|(_, value)| !value.is_empty()).collect()
+    standard.chain(user_defined).filter(|(_, value)| !value.is_empty()).collect()
 }
 
 /// The user-defined attributes: tags, metadata and networks.
@@ -93,51 +93,52 @@ fn user_attributes(cloud: Cloud, metadata: &Value) -> Vec<(String, String)> {
         Cloud::Azure => {
             let tag = |tag: &Value| {
                 let (name, value) = (tag.get("name")?.as_str()?, tag.get("value")?.as_str()?);
-                Some((named("azure.tag", name), value.to_owned()))
+                Some((attribute_name("azure.tag", name), value.to_owned()))
             };
-            list(metadata.pointer("/compute/tagsList")).iter().filter_map(tag).collect()
+            array_items(metadata.pointer("/compute/tagsList")).iter().filter_map(tag).collect()
         }
         Cloud::Gce => {
-            let tags = list(metadata.get("tags")).iter().filter_map(Value::as_str);
-            let mut found: Vec<_> = tags.map(|tag| (named("gce.tag", tag), "true".to_owned())).collect();
-            found.extend(list(metadata.get("networkInterfaces")).iter().flat_map(network));
+            let tags = array_items(metadata.get("tags")).iter().filter_map(Value::as_str);
+            let mut attributes: Vec<_> = tags.map(|tag| (attribute_name("gce.tag", tag), "true".to_owned())).collect();
+            attributes.extend(array_items(metadata.get("networkInterfaces")).iter().flat_map(gce_network_attributes));
             for (name, value) in metadata.get("attributes").and_then(Value::as_object).into_iter().flatten() {
-                found.extend(value.as_str().map(|value| (named("gce.attr", name), value.trim().to_owned())));
+                attributes
+                    .extend(value.as_str().map(|value| (attribute_name("gce.attr", name), value.trim().to_owned())));
             }
-            found
+            attributes
         }
     }
 }
 
 /// The attributes of a GCE interface: its network and addresses.
-fn network(interface: &Value) -> Vec<(String, String)> {
-    let Some(name) = interface.get("network").and_then(text) else { return Vec::new() };
+fn gce_network_attributes(interface: &Value) -> Vec<(String, String)> {
+    let Some(name) = interface.get("network").and_then(scalar_text) else { return Vec::new() };
     let name = format!("platform.gce.network.{name}");
-    let inner = interface.get("ip").and_then(text).map(|address| (format!("unique.{name}.ip"), address));
-    let outer = list(interface.get("accessConfigs")).iter().enumerate().filter_map(|(number, access)| {
-        let address = access.get("externalIp").and_then(text)?;
+    let internal = interface.get("ip").and_then(scalar_text).map(|address| (format!("unique.{name}.ip"), address));
+    let external = array_items(interface.get("accessConfigs")).iter().enumerate().filter_map(|(number, access)| {
+        let address = access.get("externalIp").and_then(scalar_text)?;
         Some((format!("unique.{name}.external-ip.{number}"), address))
     });
-    let mut found: Vec<_> = inner.into_iter().chain(outer).collect();
-    found.push((name, "true".to_owned()));
-    found
+    let mut attributes: Vec<_> = internal.into_iter().chain(external).collect();
+    attributes.push((name, "true".to_owned()));
+    attributes
 }
 
 /// The attribute for a user-defined name. A `unique.` prefix moves to the front.
-fn named(kind: &str, name: &str) -> String {
+fn attribute_name(kind: &str, name: &str) -> String {
     match name.strip_prefix("unique.") {
         Some(name) => format!("unique.platform.{kind}.{name}"),
         None => format!("platform.{kind}.{name}"),
     }
 }
 
-fn list(value: Option<&Value>) -> &[Value] {
+fn array_items(value: Option<&Value>) -> &[Value] {
     value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
 /// A string or number as text. GCE names zones, types and networks by project paths, of which only the last part is
 /// used.
-fn text(value: &Value) -> Option<String> {
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => {
             let text = text.trim();
@@ -155,8 +156,8 @@ mod tests {
 
     use super::*;
 
-    fn pairs(cloud: Cloud, metadata: &Value) -> Vec<String> {
-        of(cloud, metadata).iter().map(|(name, value)| format!("{name}={value}")).collect()
+    fn attribute_pairs(cloud: Cloud, metadata: &Value) -> Vec<String> {
+        from_metadata(cloud, metadata).iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     #[test]
@@ -176,7 +177,7 @@ mod tests {
             "zone": "projects/12/zones/europe-west1-b",
         });
         assert_eq!(
-            pairs(Cloud::Gce, &metadata),
+            attribute_pairs(Cloud::Gce, &metadata),
             [
                 "platform.gce.attr.role=db",
                 "platform.gce.cpu-platform=AMD Milan",
@@ -218,7 +219,7 @@ mod tests {
             "unique.platform.azure.local-ipv4=10.0.0.4",
             "unique.platform.azure.mac=000D3AF806EC",
         ];
-        assert_eq!(pairs(Cloud::Azure, &metadata), expected);
+        assert_eq!(attribute_pairs(Cloud::Azure, &metadata), expected);
         let metadata = json!({
             "droplet_id": 2_756_294,
             "interfaces": { "private": [], "public": [{ "ipv4": { "ip_address": "104.0.0.1" }, "mac": "04:01" }] },
@@ -230,6 +231,6 @@ mod tests {
             "unique.platform.digitalocean.mac=04:01",
             "unique.platform.digitalocean.public-ipv4=104.0.0.1",
         ];
-        assert_eq!(pairs(Cloud::DigitalOcean, &metadata), expected);
+        assert_eq!(attribute_pairs(Cloud::DigitalOcean, &metadata), expected);
     }
 }

@@ -22,10 +22,10 @@ const MAX_RESPONSE_BYTES: usize = 2 << 20;
 pub(super) enum QueryError {
     /// The service is unreachable, or its response is invalid.
     #[error("the metadata service gave no usable response")]
-    Unusable(#[source] Box<dyn std::error::Error + Send + Sync>),
+    BadResponse(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The service rejected the request.
     #[error("the metadata service responded with {status} to {path}")]
-    Refused {
+    Rejected {
         /// The HTTP status.
         status: StatusCode,
         /// The requested path.
@@ -36,7 +36,7 @@ pub(super) enum QueryError {
     Timeout(Duration),
 }
 
-/// Reads this instance's metadata, in the form that `attributes::of` takes.
+/// Reads this instance's metadata, in the form that `attributes::from_metadata` takes.
 pub(super) async fn query(cloud: Cloud, service: SocketAddr) -> Result<Value, QueryError> {
     let (path, header) = match cloud {
         Cloud::Aws => return query_aws(service).await,
@@ -44,20 +44,20 @@ pub(super) async fn query(cloud: Cloud, service: SocketAddr) -> Result<Value, Qu
         Cloud::DigitalOcean => ("/metadata/v1.json", None),
         Cloud::Gce => ("/computeMetadata/v1/instance/?recursive=true&alt=json", Some(("metadata-flavor", "Google"))),
     };
-    let document = value(service, Method::GET, path, header).await?.unwrap_or_default();
-    serde_json::from_str(&document).map_err(unusable)
+    let document = fetch(service, Method::GET, path, header).await?.unwrap_or_default();
+    serde_json::from_str(&document).map_err(bad_response)
 }
 
 /// AWS has one path per value, and requires a token unless the instance allows IMDSv1.
 async fn query_aws(service: SocketAddr) -> Result<Value, QueryError> {
     let lifetime = Some(("x-aws-ec2-metadata-token-ttl-seconds", "60"));
     // Like the AWS SDKs, fall back to requests without a token.
-    let token = value(service, Method::PUT, "/latest/api/token", lifetime).await.ok().flatten();
+    let token = fetch(service, Method::PUT, "/latest/api/token", lifetime).await.ok().flatten();
     let header = token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token));
     let mut metadata = Map::new();
     for &(_, key) in attributes::AWS {
         let path = format!("/latest/meta-data/{key}");
-        if let Some(text) = value(service, Method::GET, &path, header).await? {
+        if let Some(text) = fetch(service, Method::GET, &path, header).await? {
             metadata.insert(key.to_owned(), Value::String(text));
         }
     }
@@ -65,17 +65,17 @@ async fn query_aws(service: SocketAddr) -> Result<Value, QueryError> {
 }
 
 /// The text at a path; `None` if the instance has no such value.
-async fn value(
+async fn fetch(
     service: SocketAddr,
     method: Method,
     path: &str,
     header: Option<(&str, &str)>,
 ) -> Result<Option<String>, QueryError> {
-    let answered = tokio::time::timeout(REQUEST_TIMEOUT, exchange(service, method, path, header)).await;
-    match answered.map_err(|_| QueryError::Timeout(REQUEST_TIMEOUT))?? {
+    let result = tokio::time::timeout(REQUEST_TIMEOUT, exchange(service, method, path, header)).await;
+    match result.map_err(|_| QueryError::Timeout(REQUEST_TIMEOUT))?? {
         (StatusCode::OK, text) => Ok(Some(text)),
         (StatusCode::NOT_FOUND, _) => Ok(None),
-        (status, _) => Err(QueryError::Refused { status, path: path.to_owned() }),
+        (status, _) => Err(QueryError::Rejected { status, path: path.to_owned() }),
     }
 }
 
@@ -90,16 +90,17 @@ async fn exchange(
     if let Some((name, value)) = header {
         request = request.header(name, value);
     }
-    let request = request.body(Empty::<Bytes>::new()).map_err(unusable)?;
-    let stream = TcpStream::connect(service).await.map_err(unusable)?;
-    let response = nomadd_http1::send(stream, request, Options::default()).await.map_err(unusable)?;
+    let request = request.body(Empty::<Bytes>::new()).map_err(bad_response)?;
+    let stream = TcpStream::connect(service).await.map_err(bad_response)?;
+    let response = nomadd_http1::send(stream, request, Options::default()).await.map_err(bad_response)?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(QueryError::Unusable)?;
+    let body =
+        Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(QueryError::BadResponse)?;
     Ok((status, String::from_utf8_lossy(&body.to_bytes()).trim().to_owned()))
 }
 
-fn unusable(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> QueryError {
-    QueryError::Unusable(error.into())
+fn bad_response(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> QueryError {
+    QueryError::BadResponse(error.into())
 }
 
 #[cfg(test)]
@@ -114,19 +115,19 @@ mod tests {
 
     use super::*;
 
-    type Answer = fn(&Request<Incoming>) -> (StatusCode, &'static str);
+    type Handler = fn(&Request<Incoming>) -> (StatusCode, &'static str);
 
     /// A metadata service on this host.
-    async fn serve(answer: Answer) -> SocketAddr {
+    async fn serve(handler: Handler) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let answering = service_fn(move |request: Request<Incoming>| {
-                    let (status, text) = answer(&request);
+                let service = service_fn(move |request: Request<Incoming>| {
+                    let (status, text) = handler(&request);
                     std::future::ready(Response::builder().status(status).body(Full::new(Bytes::from(text))))
                 });
-                drop(Builder::new().serve_connection(TokioIo::new(stream), answering).await);
+                drop(Builder::new().serve_connection(TokioIo::new(stream), service).await);
             }
         });
         address
@@ -152,11 +153,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn aws_is_queried_with_a_token_and_falls_back_to_none() {
-        let answers: [Answer; 2] = [with_tokens, without_tokens];
-        for answer in answers {
-            let metadata = query(Cloud::Aws, serve(answer).await).await.unwrap();
-            let found = attributes::of(Cloud::Aws, &metadata);
+    async fn aws_query_uses_a_token_or_falls_back_to_imdsv1() {
+        let handlers: [Handler; 2] = [with_tokens, without_tokens];
+        for handler in handlers {
+            let metadata = query(Cloud::Aws, serve(handler).await).await.unwrap();
+            let found = attributes::from_metadata(Cloud::Aws, &metadata);
             let found: Vec<_> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
             let expected = [
                 "platform.aws.instance-life-cycle=spot",
@@ -168,9 +169,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rejected_request_is_an_error_and_not_an_empty_result() {
+    async fn rejected_request_is_an_error() {
         let service = serve(|_| (StatusCode::UNAUTHORIZED, "")).await;
-        let refused = query(Cloud::Aws, service).await.unwrap_err().to_string();
-        assert_eq!(refused, "the metadata service responded with 401 Unauthorized to /latest/meta-data/ami-id");
+        let message = query(Cloud::Aws, service).await.unwrap_err().to_string();
+        assert_eq!(message, "the metadata service responded with 401 Unauthorized to /latest/meta-data/ami-id");
     }
 }

@@ -12,17 +12,17 @@ use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{TaskGroup, VolumeError};
 use nomadd_rpc::{Acknowledged, Method, RpcError, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest};
 use nomadd_runtime::Backoff;
-use nomadd_volume::csi::Grant;
+use nomadd_volume::csi::GrantedClaim;
 use tokio::time::timeout;
 
 use crate::hooks::alloc::SetupError;
-use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin, MountedVolume};
+use crate::hooks::{AllocHandle, AllocHook, AllocOrigin, MountedVolume, PostrunReason};
 use crate::storage::{Storage, alloc_index};
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a step may take before a task event reports that the allocation waits for it.
-const SLOW_STEP: Duration = Duration::from_secs(5);
+const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(5);
 
 struct CsiHook {
     storage: Arc<Storage>,
@@ -30,8 +30,8 @@ struct CsiHook {
 }
 
 pub(super) fn hook(group: &TaskGroup, storage: &Arc<Storage>) -> Option<Box<dyn AllocHook>> {
-    let granted = group.volumes.iter().filter(|(_, request)| request.is_csi() || request.create.is_some());
-    let requests: Vec<_> = granted.map(|(label, request)| (label.to_string(), request.clone())).collect();
+    let claimable = group.volumes.iter().filter(|(_, request)| request.is_csi() || request.create.is_some());
+    let requests: Vec<_> = claimable.map(|(label, request)| (label.to_string(), request.clone())).collect();
     (!requests.is_empty()).then(|| Box::new(CsiHook { storage: Arc::clone(storage), requests }) as _)
 }
 
@@ -45,10 +45,11 @@ impl AllocHook for CsiHook {
         let index = alloc_index(&alloc.assigned().allocation.name);
         // All allocations claim in one order, so that two of them never hold a volume each and wait for the other's.
         self.requests.sort_by_key(|(_, request)| request.source_for(index));
-        let was_ready = origin == AllocOrigin::Restored && alloc.load_state::<State>().await? == Some(State::Ready);
+        let was_ready = origin == AllocOrigin::Restored
+            && alloc.load_state::<VolumeProgress>().await? == Some(VolumeProgress::Ready);
         for (label, request) in &self.requests {
             let source = request.source_for(index);
-            let mut retry = Retry::new(alloc, format!("volume {source:?}"));
+            let mut retry = VolumeRetry::new(alloc, format!("volume {source:?}"));
             if request.is_csi() {
                 let volume = self.mount(label, request, &mut retry).await;
                 alloc.set_volume(label, volume.map_err(|error| format!("volume {source:?}: {error}"))?);
@@ -57,20 +58,22 @@ impl AllocHook for CsiHook {
                 created.map_err(|error| format!("volume {source:?}: {error}"))?;
             }
         }
-        Ok(alloc.save_state(State::Ready).await?)
+        Ok(alloc.save_state(VolumeProgress::Ready).await?)
     }
 
     async fn pre_kill(&mut self, alloc: &AllocHandle) {
-        self.storage.publisher.expect_release(alloc.id());
+        self.storage.publisher.mark_releasing(alloc.id());
     }
 
-    async fn postrun(&mut self, alloc: &AllocHandle, end: AllocEnd) {
-        let mut retry = Retry::new(alloc, "the release of its volumes".to_owned());
+    async fn postrun(&mut self, alloc: &AllocHandle, reason: PostrunReason) {
+        let mut retry = VolumeRetry::new(alloc, "the release of its volumes".to_owned());
         while let Err(error) = self.storage.publisher.unpublish(alloc.id()).await {
-            retry.log_and_pause(error.to_string()).await;
+            retry.log_and_back_off(error.to_string()).await;
         }
         // After a shutdown of the host the allocation runs again, so it keeps its claims.
-        if end == AllocEnd::HostShutdown || matches!(alloc.load_state().await, Ok(Some(State::Released))) {
+        if reason == PostrunReason::HostShutdown
+            || matches!(alloc.load_state().await, Ok(Some(VolumeProgress::Released)))
+        {
             return;
         }
         let (assigned, node) = (alloc.assigned(), &self.storage.node);
@@ -92,14 +95,14 @@ impl AllocHook for CsiHook {
                 .await
                 {
                     Ok(_) => break,
-                    Err(error) if error.is_transient() => retry.log_and_pause(error.to_string()).await,
+                    Err(error) if error.is_transient() => retry.log_and_back_off(error.to_string()).await,
                     // The leader queries this node about the claims of terminal allocations, which frees the claim as
                     // well.
                     Err(error) => break tracing::warn!(%error, alloc = %alloc.id(), "a volume's release was refused"),
                 }
             }
         }
-        if let Err(error) = alloc.save_state(State::Released).await {
+        if let Err(error) = alloc.save_state(VolumeProgress::Released).await {
             tracing::warn!(%error, alloc = %alloc.id(), "the release of volumes will be repeated at the next start");
         }
     }
@@ -107,7 +110,7 @@ impl AllocHook for CsiHook {
 
 /// The persisted progress of the allocation's volumes.
 #[derive(PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum State {
+enum VolumeProgress {
     Ready,
     Released,
 }
@@ -117,7 +120,7 @@ impl CsiHook {
         &self,
         label: &str,
         request: &VolumeRequest,
-        retry: &mut Retry<'_>,
+        retry: &mut VolumeRetry<'_>,
     ) -> Result<MountedVolume, VolumeError> {
         let (publisher, allocation, read_only) = (&self.storage.publisher, retry.alloc.id(), request.read_only);
         if let Some(path) = publisher.restore(allocation, label).await? {
@@ -128,63 +131,64 @@ impl CsiHook {
             let VolumeClaimResponse { volume, usage, publish_context, .. } = self.claim(label, retry).await?;
             let message = "the server granted the claim without describing the volume".to_owned();
             let volume = volume.ok_or(VolumeError { message, retryable: false })?;
-            let slow = format!("the CSI plugin {:?} has not mounted it yet", volume.plugin_id);
-            let grant = Grant { allocation, label: label.to_owned(), volume, usage, publish_context };
-            match retry.step(&slow, publisher.publish(grant)).await {
+            let slow_reason = format!("the CSI plugin {:?} has not mounted it yet", volume.plugin_id);
+            let grant = GrantedClaim { allocation, label: label.to_owned(), volume, usage, publish_context };
+            match retry.run_step(&slow_reason, publisher.publish(grant)).await {
                 Ok(path) => return Ok(MountedVolume { path, read_only }),
-                Err(error) => retry.wait_or_fail(error.into()).await?,
+                Err(error) => retry.back_off_or_fail(error.into()).await?,
             }
         }
     }
 
-    async fn create_on_host(&self, label: &str, name: &str, retry: &mut Retry<'_>) -> Result<(), VolumeError> {
-        retry.step("the node is restoring its host volumes", self.storage.host_volumes_restored()).await;
+    async fn create_on_host(&self, label: &str, name: &str, retry: &mut VolumeRetry<'_>) -> Result<(), VolumeError> {
+        retry.run_step("the node is restoring its host volumes", self.storage.wait_for_host_volumes()).await;
         while !self.storage.node.get().host_volumes.contains_key(name) {
             self.claim(label, retry).await?;
             if !self.storage.node.get().host_volumes.contains_key(name) {
                 let message = "it exists, but is unavailable on this node; the agent's log says why".to_owned();
-                retry.wait_or_fail(VolumeError { message, retryable: true }).await?;
+                retry.back_off_or_fail(VolumeError { message, retryable: true }).await?;
             }
         }
         Ok(())
     }
 
-    async fn claim(&self, label: &str, retry: &mut Retry<'_>) -> Result<VolumeClaimResponse, VolumeError> {
+    async fn claim(&self, label: &str, retry: &mut VolumeRetry<'_>) -> Result<VolumeClaimResponse, VolumeError> {
         let node = &self.storage.node;
         let (node_id, secret) = (node.identity.id, node.identity.secret);
         let request = VolumeClaimRequest { node_id, secret, alloc_id: retry.alloc.id(), label: label.into() };
         loop {
             let call = nomadd_rpc::connection::call(&*node.connection, Method::VolumeClaim, &request);
-            let answer: Result<VolumeClaimResponse, RpcError> = retry.step("its claim is being processed", call).await;
-            let error = match answer {
+            let result: Result<VolumeClaimResponse, RpcError> =
+                retry.run_step("its claim is being processed", call).await;
+            let error = match result {
                 Ok(VolumeClaimResponse { error: Some(error), .. }) => error,
-                Ok(granted) => return Ok(granted),
+                Ok(response) => return Ok(response),
                 Err(error) => VolumeError { message: error.to_string(), retryable: error.is_transient() },
             };
-            retry.wait_or_fail(error).await?;
+            retry.back_off_or_fail(error).await?;
         }
     }
 }
 
 /// The backoff of one operation. Each new reason for waiting is reported once.
-struct Retry<'a> {
+struct VolumeRetry<'a> {
     alloc: &'a AllocHandle,
     subject: String,
     reason: String,
     backoff: Backoff,
 }
 
-impl<'a> Retry<'a> {
+impl<'a> VolumeRetry<'a> {
     fn new(alloc: &'a AllocHandle, subject: String) -> Self {
-        let backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF).with_jitter(&alloc.runtime().seeds, 0.25);
+        let backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&alloc.runtime().seeds, 0.25);
         Self { alloc, subject, reason: String::new(), backoff }
     }
 
     /// Runs a step, and reports it if it is slow and no more specific reason has been reported.
-    async fn step<T>(&mut self, reason: &str, work: impl Future<Output = T>) -> T {
+    async fn run_step<T>(&mut self, reason: &str, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
-        if let Ok(done) = timeout(SLOW_STEP, &mut work).await {
-            return done;
+        if let Ok(output) = timeout(SLOW_STEP_THRESHOLD, &mut work).await {
+            return output;
         }
         if self.reason.is_empty() || !self.backoff.is_at_max() {
             self.report(reason.to_owned()).await;
@@ -192,7 +196,7 @@ impl<'a> Retry<'a> {
         work.await
     }
 
-    async fn wait_or_fail(&mut self, error: VolumeError) -> Result<(), VolumeError> {
+    async fn back_off_or_fail(&mut self, error: VolumeError) -> Result<(), VolumeError> {
         if !error.retryable {
             return Err(error);
         }
@@ -202,7 +206,7 @@ impl<'a> Retry<'a> {
     }
 
     /// Logs the reason instead of emitting an event, because dead tasks accept no more events.
-    async fn log_and_pause(&mut self, reason: String) {
+    async fn log_and_back_off(&mut self, reason: String) {
         if reason != self.reason {
             tracing::warn!(alloc = %self.alloc.id(), %reason, "an allocation is waiting for {}", self.subject);
             self.reason = reason;
@@ -212,7 +216,7 @@ impl<'a> Retry<'a> {
 
     async fn report(&mut self, reason: String) {
         if reason != self.reason {
-            self.alloc.waiting_for(format!("Waiting for {}: {reason}", self.subject)).await;
+            self.alloc.report_waiting(format!("Waiting for {}: {reason}", self.subject)).await;
             self.reason = reason;
         }
     }

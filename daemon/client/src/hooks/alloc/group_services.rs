@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 
 use crate::hooks::alloc::SetupError;
-use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin};
+use crate::hooks::{AllocHandle, AllocHook, AllocOrigin, PostrunReason};
 use crate::services::registration::Registration;
 use crate::services::registry::RegistrationOrigin;
 
@@ -60,7 +60,7 @@ impl AllocHook for GroupServicesHook {
         self.registration.deregister(alloc);
     }
 
-    async fn postrun(&mut self, alloc: &AllocHandle, _: AllocEnd) {
+    async fn postrun(&mut self, alloc: &AllocHandle, _: PostrunReason) {
         self.pre_kill(alloc).await;
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::allocation::network;
-use crate::allocation::shared::group_of;
+use crate::allocation::shared::job_and_group;
 use crate::context::Context;
 use crate::hooks::alloc::SetupError;
-use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin};
+use crate::hooks::{AllocHandle, AllocHook, AllocOrigin, PostrunReason};
 
 struct NetworkHook(Arc<Context>);
 
@@ -29,14 +29,15 @@ impl AllocHook for NetworkHook {
 
     async fn prerun(&mut self, alloc: &AllocHandle, _: AllocOrigin) -> Result<(), SetupError> {
         let assigned = alloc.assigned();
-        let group = group_of(&assigned).map(|(_, group)| group).filter(|group| network::network_of(group).is_some());
-        let Some(first) = group.and_then(|group| group.tasks.first()) else { return Ok(()) };
+        let group =
+            job_and_group(&assigned).map(|(_, group)| group).filter(|group| network::group_network(group).is_some());
+        let Some(first_task) = group.and_then(|group| group.tasks.first()) else { return Ok(()) };
         // Task references in the network block resolve to the first task.
-        let environment = alloc.task(&first.name).base_environment();
+        let environment = alloc.task(&first_task.name).base_environment();
         Ok(network::set_up(&self.0, &assigned, &environment).await?)
     }
 
-    async fn postrun(&mut self, alloc: &AllocHandle, _: AllocEnd) {
+    async fn postrun(&mut self, alloc: &AllocHandle, _: PostrunReason) {
         self.destroy(alloc).await;
     }
 

@@ -8,15 +8,15 @@ use futures_util::{StreamExt as _, stream};
 use nomadd_driver::artifact::{self, Artifact};
 use nomadd_model::{Task, TaskArtifact, TaskEvent, TaskEventKind};
 
-use crate::allocation::task::{Recoverability, Step};
+use crate::allocation::task::{Recoverability, StartStep};
 use crate::context::Context;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 
 const MAX_PARALLEL_DOWNLOADS: usize = 3;
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The downloaded artifacts by index. One in `secrets` is lost at a reboot, so its value is the boot ID.
-type Downloaded = BTreeMap<usize, Option<String>>;
+type DownloadedArtifacts = BTreeMap<usize, Option<String>>;
 
 struct ArtifactsHook(Arc<Context>);
 
@@ -34,9 +34,9 @@ impl TaskHook for ArtifactsHook {
         if start.origin == TaskOrigin::Adopted {
             return Ok(());
         }
-        let boot = std::fs::read_to_string(BOOT_ID).unwrap_or_default();
-        let mut downloaded: Downloaded = task.load_state().await.ok().flatten().unwrap_or_default();
-        downloaded.retain(|_, boot_id| boot_id.as_ref().is_none_or(|boot_id| *boot_id == boot));
+        let current_boot_id = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
+        let mut downloaded: DownloadedArtifacts = task.load_state().await.ok().flatten().unwrap_or_default();
+        downloaded.retain(|_, boot_id| boot_id.as_ref().is_none_or(|boot_id| *boot_id == current_boot_id));
         let blocks = task.definition().artifacts.into_iter().enumerate();
         let missing: Vec<_> = blocks.filter(|(index, _)| !downloaded.contains_key(index)).collect();
         if missing.is_empty() {
@@ -51,7 +51,7 @@ impl TaskHook for ArtifactsHook {
         });
         let mut downloads = downloads.buffer_unordered(MAX_PARALLEL_DOWNLOADS);
         while let Some((index, path)) = downloads.next().await.transpose()? {
-            downloaded.insert(index, path.starts_with(task.directory().secrets).then(|| boot.clone()));
+            downloaded.insert(index, path.starts_with(task.directory().secrets).then(|| current_boot_id.clone()));
             task.save_state(downloaded.clone()).await.map_err(StartFailure::recoverable)?;
         }
         Ok(())
@@ -69,23 +69,23 @@ async fn resolve(task: &TaskHandle, block: TaskArtifact) -> Result<Artifact, Sta
         relative_dest,
     } = block;
     let (environment, sandbox) = (task.environment(), task_files::allocation_sandbox(task));
-    let values = |map: BTreeMap<String, String>| {
+    let interpolate_values = |map: BTreeMap<String, String>| {
         map.into_iter().map(|(name, value)| (name, environment.interpolate(&value))).collect()
     };
     let invalid = |problem: &dyn std::fmt::Display| {
         StartFailure::new(
-            Step::Artifact,
+            StartStep::Artifact,
             format!("artifact with destination {relative_dest:?}: {problem}"),
             Recoverability::Fatal,
         )
     };
-    let destination = sandbox.destination(&task_files::host_environment(task).interpolate(&relative_dest));
+    let destination = sandbox.resolve_destination(&task_files::host_environment(task).interpolate(&relative_dest));
     let destination = destination.map_err(|error| invalid(&error))?;
     let owner = task_files::user_ids(task, task.user().filter(|_| chown)).await;
     Ok(Artifact {
         source: environment.interpolate(&getter_source),
-        options: values(getter_options),
-        headers: values(getter_headers),
+        options: interpolate_values(getter_options),
+        headers: interpolate_values(getter_headers),
         mode: getter_mode,
         insecure: getter_insecure,
         root: sandbox.alloc_dir,
@@ -96,9 +96,11 @@ async fn resolve(task: &TaskHandle, block: TaskArtifact) -> Result<Artifact, Sta
 
 async fn download(context: &Context, task: &TaskHandle, artifact: &Artifact) -> Result<(), StartFailure> {
     let source = artifact.display_source();
-    let progress = |progress| task.try_emit(TaskEventKind::HookMessage, format!("Downloading {source}: {progress}"));
-    artifact::fetch(artifact, &context.config.artifact, progress).await.map_err(|error| {
-        let retry = if error.recoverable { Recoverability::Recoverable } else { Recoverability::Fatal };
-        StartFailure::new(Step::Artifact, error, retry)
+    let download_progress = |download_progress| {
+        task.try_emit(TaskEventKind::HookMessage, format!("Downloading {source}: {download_progress}"))
+    };
+    artifact::fetch(artifact, &context.config.artifact, download_progress).await.map_err(|error| {
+        let recoverability = if error.recoverable { Recoverability::Recoverable } else { Recoverability::Fatal };
+        StartFailure::new(StartStep::Artifact, error, recoverability)
     })
 }

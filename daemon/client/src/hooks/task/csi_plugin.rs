@@ -14,32 +14,32 @@ use nomadd_supervisor::container::{Access, Propagation};
 use nomadd_volume::csi::{CsiClient, Plugin, PluginKind, fingerprint};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::hooks::{Background, RestartKind, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{BackgroundTask, RestartKind, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 use crate::storage::{Storage, StorageError};
 
 const SOCKET: &str = "csi.sock";
 const DEFAULT_HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff between probes of a plugin that is starting.
-const FIRST_PROBE: Duration = Duration::from_millis(10);
-const MAX_STARTUP_PROBE: Duration = Duration::from_secs(1);
+const MIN_PROBE_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(1);
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(30);
 const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long other allocations get to start stopping together with the plugin, as at a shutdown.
 const STOP_GRACE: Duration = Duration::from_millis(250);
 /// How long a plugin's stop is delayed so that it can unmount the volumes of those allocations.
-const RELEASE_WAIT: Duration = Duration::from_secs(15);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct CsiPluginHook {
     storage: Arc<Storage>,
     config: TaskCSIPluginConfig,
     /// Whether the task sees the host's paths instead of mounts.
-    sees_host: bool,
-    monitor: Option<Background>,
+    uses_host_paths: bool,
+    monitor: Option<BackgroundTask>,
 }
 
 pub(super) fn hook(task: &Task, storage: &Arc<Storage>) -> Option<Box<dyn TaskHook>> {
-    let (config, sees_host) = (task.csi_plugin_config.clone()?, task.driver == "raw_exec");
-    Some(Box::new(CsiPluginHook { storage: Arc::clone(storage), config, sees_host, monitor: None }))
+    let (config, uses_host_paths) = (task.csi_plugin_config.clone()?, task.driver == "raw_exec");
+    Some(Box::new(CsiPluginHook { storage: Arc::clone(storage), config, uses_host_paths, monitor: None }))
 }
 
 #[async_trait]
@@ -49,11 +49,11 @@ impl TaskHook for CsiPluginHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        let kind = PluginKind::from_word(&self.config.kind).ok_or_else(|| {
+        let kind = PluginKind::parse(&self.config.kind).ok_or_else(|| {
             StartFailure::fatal(format!("csi_plugin: type {:?} is not controller, node or monolith", self.config.kind))
         })?;
-        let socket_dir = self.storage.socket_dir(&instance(task));
-        let mount_dir = if self.sees_host { socket_dir.clone() } else { self.config.mount_dir.as_str().into() };
+        let socket_dir = self.storage.socket_dir(&instance_name(task));
+        let mount_dir = if self.uses_host_paths { socket_dir.clone() } else { self.config.mount_dir.as_str().into() };
         if !task.definition().env.contains_key("CSI_ENDPOINT") {
             let endpoint = format!("unix://{}", mount_dir.join(SOCKET).display());
             task.set_environment(BTreeMap::from([("CSI_ENDPOINT".to_owned(), endpoint)]));
@@ -61,11 +61,11 @@ impl TaskHook for CsiPluginHook {
         if start.origin == TaskOrigin::Adopted {
             return Ok(());
         }
-        let failed = |error: StorageError| StartFailure::recoverable(format!("csi_plugin: {error}"));
-        self.storage.create_socket_dir(&instance(task)).await.map_err(failed)?;
+        let start_failure = |error: StorageError| StartFailure::recoverable(format!("csi_plugin: {error}"));
+        self.storage.create_socket_dir(&instance_name(task)).await.map_err(start_failure)?;
         let mut mounts = vec![(socket_dir, mount_dir, Propagation::Private)];
         if kind != PluginKind::Controller {
-            self.storage.create_base_dir(&self.config.id).await.map_err(failed)?;
+            self.storage.create_base_dir(&self.config.id).await.map_err(start_failure)?;
             let base_dir = self.storage.publisher.base_dir(&self.config.id);
             mounts.push((base_dir, self.base_dir(), Propagation::Bidirectional));
             // Devices that are attached later appear only in the host's /dev. The driver decides who may be privileged.
@@ -73,7 +73,7 @@ impl TaskHook for CsiPluginHook {
                 mounts.push(("/dev".into(), "/dev".into(), Propagation::Private));
             }
         }
-        if !self.sees_host {
+        if !self.uses_host_paths {
             start.mounts.extend(mounts.into_iter().map(|(source, destination, propagation)| TaskVolume {
                 name: "csi_plugin".to_owned(),
                 source,
@@ -86,34 +86,34 @@ impl TaskHook for CsiPluginHook {
     }
 
     async fn poststart(&mut self, task: &TaskHandle) {
-        let Some(kind) = PluginKind::from_word(&self.config.kind) else { return };
+        let Some(kind) = PluginKind::parse(&self.config.kind) else { return };
         let plugin = Plugin {
-            client: CsiClient::new(self.storage.socket_dir(&instance(task)).join(SOCKET)),
+            client: CsiClient::new(self.storage.socket_dir(&instance_name(task)).join(SOCKET)),
             info: CSIInfo { plugin_id: self.config.id.clone(), ..CSIInfo::default() },
             base_dir: self.base_dir(),
             generation: self.storage.next_generation(),
         };
-        let limit = Some(self.config.health_timeout.to_std()).filter(|it| !it.is_zero());
-        let monitor = Monitor { storage: Arc::clone(&self.storage), task: task.clone(), kind, plugin };
-        self.monitor = Some(task.alloc().spawn(monitor.run(limit.unwrap_or(DEFAULT_HEALTH_TIMEOUT))));
+        let health_timeout = Some(self.config.health_timeout.to_std()).filter(|duration| !duration.is_zero());
+        let monitor = PluginMonitor { storage: Arc::clone(&self.storage), task: task.clone(), kind, plugin };
+        self.monitor = Some(task.alloc().spawn(monitor.run(health_timeout.unwrap_or(DEFAULT_HEALTH_TIMEOUT))));
     }
 
     async fn pre_kill(&mut self, task: &TaskHandle) {
         let (publisher, id) = (&self.storage.publisher, &self.config.id);
-        if PluginKind::from_word(&self.config.kind) != Some(PluginKind::Controller) && publisher.has_volumes(id) {
+        if PluginKind::parse(&self.config.kind) != Some(PluginKind::Controller) && publisher.has_volumes(id) {
             sleep(STOP_GRACE).await;
-            drop(timeout(RELEASE_WAIT, publisher.wait_for_releases(id, task.alloc().id())).await);
+            drop(timeout(RELEASE_TIMEOUT, publisher.wait_for_releases(id, task.alloc().id())).await);
         }
     }
 
     async fn exited(&mut self, task: &TaskHandle) {
         self.monitor = None;
-        self.storage.set_plugin(&instance(task), None);
+        self.storage.set_plugin(&instance_name(task), None);
     }
 
     async fn stop(&mut self, task: &TaskHandle) {
         self.exited(task).await;
-        if let Err(error) = self.storage.remove_socket_dir(&instance(task)).await {
+        if let Err(error) = self.storage.remove_socket_dir(&instance_name(task)).await {
             tracing::warn!(%error, plugin = self.config.id, "cannot remove a CSI plugin's socket directory");
         }
     }
@@ -122,7 +122,7 @@ impl TaskHook for CsiPluginHook {
 impl CsiPluginHook {
     /// Where the plugin sees the directory for staging and publishing.
     fn base_dir(&self) -> PathBuf {
-        if self.sees_host {
+        if self.uses_host_paths {
             return self.storage.publisher.base_dir(&self.config.id);
         }
         self.config.stage_publish_base_dir.as_str().into()
@@ -130,20 +130,20 @@ impl CsiPluginHook {
 }
 
 /// Names one instance of a plugin. It is short, because a `raw_exec` plugin has it in the 107 bytes of its socket's path.
-fn instance(task: &TaskHandle) -> String {
+fn instance_name(task: &TaskHandle) -> String {
     let id = task.alloc().id().to_string().replace('-', "");
     format!("{}-{}", id.get(..16).unwrap_or(&id), task.name())
 }
 
 /// Probes one process of a plugin, for as long as it runs.
-struct Monitor {
+struct PluginMonitor {
     storage: Arc<Storage>,
     task: TaskHandle,
     kind: PluginKind,
     plugin: Plugin,
 }
 
-impl Monitor {
+impl PluginMonitor {
     async fn run(mut self, health_timeout: Duration) {
         match self.first_fingerprint(health_timeout).await {
             Ok(info) => self.report(info).await,
@@ -157,9 +157,9 @@ impl Monitor {
             let last = &self.plugin.info;
             sleep(if last.healthy { HEALTHY_INTERVAL } else { UNHEALTHY_INTERVAL }).await;
             let info = fingerprint(&self.plugin.client, self.kind, Some(last)).await;
-            let info = info.unwrap_or_else(|it| CSIInfo {
+            let info = info.unwrap_or_else(|probe_error| CSIInfo {
                 healthy: false,
-                health_description: it.to_string(),
+                health_description: probe_error.to_string(),
                 ..last.clone()
             });
             // Only a change is reported, because each one costs a write to the Raft log.
@@ -170,7 +170,7 @@ impl Monitor {
     }
 
     async fn first_fingerprint(&self, health_timeout: Duration) -> Result<CSIInfo, StorageError> {
-        let (started, mut backoff) = (Instant::now(), Backoff::new(FIRST_PROBE, MAX_STARTUP_PROBE));
+        let (started, mut backoff) = (Instant::now(), Backoff::new(MIN_PROBE_BACKOFF, MAX_PROBE_BACKOFF));
         loop {
             match fingerprint(&self.plugin.client, self.kind, None).await {
                 Err(_) if started.elapsed() < health_timeout => backoff.sleep().await,
@@ -183,7 +183,7 @@ impl Monitor {
         let (alloc, was_healthy) = (self.task.alloc(), self.plugin.info.healthy);
         let (plugin_id, update_time) = (self.plugin.info.plugin_id.clone(), alloc.runtime().clock.now());
         self.plugin.info = CSIInfo { plugin_id, alloc_id: alloc.id().to_string(), update_time, ..info };
-        self.storage.set_plugin(&instance(&self.task), Some(self.plugin.clone()));
+        self.storage.set_plugin(&instance_name(&self.task), Some(self.plugin.clone()));
         let CSIInfo { plugin_id, healthy, health_description, .. } = &self.plugin.info;
         match (was_healthy, healthy) {
             (false, true) => self.task.emit(TaskEventKind::PluginHealthy, format!("plugin: {plugin_id}")).await,

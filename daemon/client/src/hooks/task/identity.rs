@@ -10,8 +10,8 @@ use nomadd_model::spec::WorkloadIdentity;
 use nomadd_model::{Redacted, Task, TaskEventKind, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::hooks::retry::Retry;
-use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::hooks::retry::HookRetry;
+use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 use crate::node::DEFAULT_IDENTITY;
 
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,23 +19,23 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 struct IdentityHook {
     blocks: Vec<WorkloadIdentity>,
     /// One for each block, from the first start until the task is dead.
-    renewals: Vec<Background>,
+    renewals: Vec<BackgroundTask>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Token {
+struct IdentityToken {
     jwt: Redacted<String>,
     /// Absent if it never expires.
     renew_at: Option<Time>,
 }
 
 /// The identities that are exposed to the task as a variable or file.
-pub(super) fn exposed(task: &Task) -> impl Iterator<Item = &WorkloadIdentity> {
+pub(super) fn exposed_identities(task: &Task) -> impl Iterator<Item = &WorkloadIdentity> {
     task.identity.iter().chain(&task.identities).filter(|identity| identity.env || identity.file)
 }
 
 pub(super) fn hook(task: &Task) -> Option<Box<dyn TaskHook>> {
-    let blocks: Vec<_> = exposed(task).cloned().collect();
+    let blocks: Vec<_> = exposed_identities(task).cloned().collect();
     (!blocks.is_empty()).then(|| Box::new(IdentityHook { blocks, renewals: Vec::new() }) as _)
 }
 
@@ -53,12 +53,16 @@ impl TaskHook for IdentityHook {
     }
 }
 
-async fn prepare(task: &TaskHandle, block: &WorkloadIdentity, origin: TaskOrigin) -> Result<Background, StartFailure> {
+async fn prepare(
+    task: &TaskHandle,
+    block: &WorkloadIdentity,
+    origin: TaskOrigin,
+) -> Result<BackgroundTask, StartFailure> {
     let now = task.alloc().runtime().clock.now();
-    let saved: Option<Token> = task_files::load_private(task, &private_name(block)).await;
+    let saved: Option<IdentityToken> = task_files::load_private(task, &private_file_name(block)).await;
     let renew_at = match origin {
         TaskOrigin::Adopted => {
-            saved.iter().for_each(|token| provide(task, block, token));
+            saved.iter().for_each(|token| set_token_variable(task, block, token));
             saved.map_or(Some(now), |token| token.renew_at)
         }
         TaskOrigin::Start => {
@@ -76,8 +80,8 @@ async fn prepare(task: &TaskHandle, block: &WorkloadIdentity, origin: TaskOrigin
 }
 
 async fn renew(task: TaskHandle, block: WorkloadIdentity, mut renew_at: Option<Time>) {
-    while let Some(time) = renew_at {
-        tokio::time::sleep(time.since(task.alloc().runtime().clock.now()).to_std()).await;
+    while let Some(due_at) = renew_at {
+        tokio::time::sleep(due_at.since(task.alloc().runtime().clock.now()).to_std()).await;
         let token = acquire(&task, &block).await;
         if let Err(error) = publish(&task, &block, &token).await {
             task.emit(TaskEventKind::HookFailed, write_error_message(&block, &error)).await;
@@ -90,39 +94,42 @@ async fn renew(task: TaskHandle, block: WorkloadIdentity, mut renew_at: Option<T
 
 /// Requests a signed identity from the servers, and retries until it succeeds.
 pub(super) async fn sign(task: &TaskHandle, name: &str) -> Redacted<String> {
-    let mut retry = Retry::new();
+    let mut retry = HookRetry::new();
     loop {
         match task.sign_identity(name).await {
             Ok(jwt) => return jwt,
-            Err(error) => retry.pause(task, format!("Identity[{name}]: no server has signed it: {error}")).await,
+            Err(error) => retry.back_off(task, format!("Identity[{name}]: no server has signed it: {error}")).await,
         }
     }
 }
 
-async fn acquire(task: &TaskHandle, block: &WorkloadIdentity) -> Token {
+async fn acquire(task: &TaskHandle, block: &WorkloadIdentity) -> IdentityToken {
     let jwt = sign(task, &block.name).await;
     let (runtime, ttl) = (task.alloc().runtime(), block.ttl.to_std());
-    let wait = (ttl / 2 + runtime.seeds.jitter(ttl / 20)).max(MIN_RENEWAL_INTERVAL);
-    Token { jwt, renew_at: (!ttl.is_zero()).then(|| crate::vault::after(runtime.clock.now(), wait)) }
+    let renew_after = (ttl / 2 + runtime.seeds.jitter(ttl / 20)).max(MIN_RENEWAL_INTERVAL);
+    IdentityToken {
+        jwt,
+        renew_at: (!ttl.is_zero()).then(|| crate::vault::saturating_add_duration(runtime.clock.now(), renew_after)),
+    }
 }
 
-async fn publish(task: &TaskHandle, block: &WorkloadIdentity, token: &Token) -> io::Result<()> {
-    provide(task, block, token);
+async fn publish(task: &TaskHandle, block: &WorkloadIdentity, token: &IdentityToken) -> io::Result<()> {
+    set_token_variable(task, block, token);
     if block.file {
-        task_files::write_token(task, &path(block), &token.jwt).await?;
+        task_files::write_token(task, &token_path(block), &token.jwt).await?;
     }
-    task_files::save_private(task, &private_name(block), token).await;
+    task_files::save_private(task, &private_file_name(block), token).await;
     Ok(())
 }
 
-fn provide(task: &TaskHandle, block: &WorkloadIdentity, token: &Token) {
+fn set_token_variable(task: &TaskHandle, block: &WorkloadIdentity, token: &IdentityToken) {
     if block.env {
         let suffix = if block.name == DEFAULT_IDENTITY { String::new() } else { format!("_{}", block.name) };
-        task.provide_variable(&format!("NOMAD_TOKEN{suffix}"), &token.jwt);
+        task.set_credential_variable(&format!("NOMAD_TOKEN{suffix}"), &token.jwt);
     }
 }
 
-fn path(block: &WorkloadIdentity) -> PathBuf {
+fn token_path(block: &WorkloadIdentity) -> PathBuf {
     match (block.filepath.trim_start_matches('/'), block.name.as_str()) {
         ("", DEFAULT_IDENTITY) => "secrets/nomad_token".into(),
         ("", name) => format!("secrets/nomad_{name}.jwt").into(),
@@ -130,10 +137,10 @@ fn path(block: &WorkloadIdentity) -> PathBuf {
     }
 }
 
-fn private_name(block: &WorkloadIdentity) -> String {
+fn private_file_name(block: &WorkloadIdentity) -> String {
     format!("identity-{}", block.name)
 }
 
 fn write_error_message(block: &WorkloadIdentity, error: &io::Error) -> String {
-    format!("Identity[{}]: cannot write {}: {error}", block.name, path(block).display())
+    format!("Identity[{}]: cannot write {}: {error}", block.name, token_path(block).display())
 }

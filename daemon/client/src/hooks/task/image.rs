@@ -11,7 +11,7 @@ use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 struct ImageHook(Arc<Context>);
 
 pub(super) fn hook(context: &Arc<Context>, task: &Task) -> Option<Box<dyn TaskHook>> {
-    let is_container = nomadd_driver::docker::NAMES.contains(&task.driver.as_str());
+    let is_container = nomadd_driver::docker::DRIVER_NAMES.contains(&task.driver.as_str());
     is_container.then(|| Box::new(ImageHook(Arc::clone(context))) as _)
 }
 
@@ -27,8 +27,8 @@ impl TaskHook for ImageHook {
         }
         let (driver, config, directory) = (task.definition().driver, task.driver_config(), task.directory().root);
         let image =
-            self.0.drivers.ensure_image(&driver, &config, &directory, |notice| task.emit_driver_message(notice)).await;
-        start.image = image.map_err(|error| StartFailure::of_driver(&error))?;
+            self.0.drivers.ensure_image(&driver, &config, &directory, |event| task.emit_driver_message(event)).await;
+        start.image = image.map_err(|error| StartFailure::from_prepare_error(&error))?;
         Ok(())
     }
 }

@@ -33,20 +33,20 @@ impl TaskHook for NetworkHook {
             return Ok(());
         }
         let (context, assigned, definition) = (&self.0, task.alloc().assigned(), task.definition());
-        let mut attached = network::current(context, &assigned);
-        if nomadd_driver::docker::NAMES.contains(&definition.driver.as_str()) {
-            let dns = attached.as_ref().and_then(|attached| attached.dns.clone());
+        let mut attachment = network::current_attachment(context, &assigned);
+        if nomadd_driver::docker::DRIVER_NAMES.contains(&definition.driver.as_str()) {
+            let dns = attachment.as_ref().and_then(|attachment| attachment.dns.clone());
             let container_network =
-                network::of_container(context, &assigned, &definition, &task.driver_config(), dns).await;
-            attached = container_network.map_err(StartFailure::recoverable)?.or(attached);
+                network::set_up_container_network(context, &assigned, &definition, &task.driver_config(), dns).await;
+            attachment = container_network.map_err(StartFailure::recoverable)?.or(attachment);
         }
-        start.network = attached.as_deref().map(network::of_task).unwrap_or_default();
+        start.network = attachment.as_deref().map(network::to_task_network).unwrap_or_default();
         // An isolated task in the host's network resolves through the agent, unless the job has its own DNS settings.
         let is_isolated = context
             .drivers
             .capabilities(&definition.driver)
-            .is_some_and(|container_network| container_network.host_paths == Support::No);
-        let has_resolver = start.network.files.iter().any(|(_, inside)| inside == Path::new(RESOLV_CONF));
+            .is_some_and(|container_network| container_network.host_paths == Support::Unsupported);
+        let has_resolver = start.network.files.iter().any(|(_, target)| target == Path::new(RESOLV_CONF));
         if is_isolated
             && !has_resolver
             && start.network.namespace.is_none()

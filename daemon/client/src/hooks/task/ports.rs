@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use nomadd_network::ports::Protocol;
 
 use crate::allocation::network;
-use crate::allocation::shared::group_of;
+use crate::allocation::shared::job_and_group;
 use crate::context::Context;
 use crate::environment::has_own_network;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
@@ -32,10 +32,10 @@ impl TaskHook for PortsHook {
             return Ok(());
         }
         let (context, assigned) = (&self.0, task.alloc().assigned());
-        if network::current(context, &assigned).is_some_and(|attached| attached.namespace.is_some()) {
+        if network::current_attachment(context, &assigned).is_some_and(|attachment| attachment.namespace.is_some()) {
             return Ok(());
         }
-        if group_of(&assigned).is_some_and(|(_, group)| has_own_network(group)) {
+        if job_and_group(&assigned).is_some_and(|(_, group)| has_own_network(group)) {
             return Err(StartFailure::recoverable("the network of the allocation is not set up"));
         }
         let (resources, node, id) =

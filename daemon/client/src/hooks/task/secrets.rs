@@ -13,11 +13,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
 use super::vault::Session;
-use crate::access::{Access, Read, authorize};
-use crate::hooks::retry::Retry;
+use crate::access::{ReadOutcome, TaskAccess, authorize};
+use crate::hooks::retry::HookRetry;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 
-const PRIVATE_NAME: &str = "secrets";
+const PRIVATE_FILE: &str = "secrets";
 /// How long a variable may be missing before a task event reports it. It usually arrives at once.
 const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
 
@@ -26,11 +26,12 @@ type Items = BTreeMap<String, String>;
 struct SecretsHook {
     catalog: Cache,
     session: Option<Session>,
-    is_done: bool,
+    is_fetched: bool,
 }
 
 pub(super) fn hook(task: &Task, catalog: &Cache, session: Option<Session>) -> Option<Box<dyn TaskHook>> {
-    (!task.secrets.is_empty()).then(|| Box::new(SecretsHook { catalog: catalog.clone(), session, is_done: false }) as _)
+    (!task.secrets.is_empty())
+        .then(|| Box::new(SecretsHook { catalog: catalog.clone(), session, is_fetched: false }) as _)
 }
 
 #[async_trait]
@@ -40,26 +41,26 @@ impl TaskHook for SecretsHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if self.is_done {
+        if self.is_fetched {
             return Ok(());
         }
         let definition = task.definition();
-        let secrets: SecretMap = match task_files::load_private(task, PRIVATE_NAME).await {
+        let secrets: SecretMap = match task_files::load_private(task, PRIVATE_FILE).await {
             Some(secrets) => secrets,
             None if start.origin == TaskOrigin::Adopted => return Ok(()),
             None => {
                 let fetched = try_join_all(definition.secrets.iter().map(|block| self.fetch(task, block))).await?;
-                let named = definition.secrets.iter().zip(fetched).flat_map(|(block, items)| {
+                let by_reference = definition.secrets.iter().zip(fetched).flat_map(|(block, items)| {
                     items.into_iter().map(move |(key, value)| (format!("secret.{}.{key}", block.name), value))
                 });
-                let secrets = Redacted(named.collect());
+                let secrets = Redacted(by_reference.collect());
                 check_references(&definition, &secrets)?;
-                task_files::save_private(task, PRIVATE_NAME, &secrets).await;
+                task_files::save_private(task, PRIVATE_FILE, &secrets).await;
                 secrets
             }
         };
-        task.provide_secrets(secrets);
-        self.is_done = true;
+        task.set_secrets(secrets);
+        self.is_fetched = true;
         Ok(())
     }
 }
@@ -69,7 +70,7 @@ impl SecretsHook {
         let environment = task.base_environment();
         let path = environment.interpolate(&block.path).trim_matches('/').to_owned();
         let setting = |key: &str| Some(environment.interpolate(block.config.as_ref()?.get(key)?.as_str()?));
-        let failed = |problem: &str| format!("Secret {:?}: {problem}", block.name);
+        let error_message = |problem: &str| format!("Secret {:?}: {problem}", block.name);
         match (block.provider.as_str(), &self.session) {
             ("nomad", _) => {
                 let alloc_namespace = task.alloc().assigned().allocation.namespace.clone();
@@ -77,23 +78,29 @@ impl SecretsHook {
                     setting("namespace").filter(|name| !name.is_empty()).map_or(alloc_namespace, Into::into);
                 let missing = format!("waiting for the variable {path:?} in namespace {:?}", namespace.as_str());
                 let key = DataKey::Variable { namespace, path: path.into() };
-                Ok(self.read_variable(task, key, |denial| failed(denial.as_deref().unwrap_or(&missing))).await)
+                Ok(self.read_variable(task, key, |denial| error_message(denial.as_deref().unwrap_or(&missing))).await)
             }
             ("vault", Some(session)) => {
                 let query = SecretQuery { operation: SecretOperation::Read, path, data: Redacted::default() };
-                let mut retry = Retry::new();
+                let mut retry = HookRetry::new();
                 loop {
                     match session.vault().query(&session.token(), &query).await {
                         Ok(response) => {
                             return Ok(vault_items(&response, setting("engine").as_deref() == Some("kv_v2")));
                         }
-                        Err(error) if error.is_outage() => retry.pause(task, failed(&error.to_string())).await,
-                        Err(error) => return Err(StartFailure::recoverable(failed(&error.to_string()))),
+                        Err(error) if error.is_outage() => {
+                            retry.back_off(task, error_message(&error.to_string())).await
+                        }
+                        Err(error) => return Err(StartFailure::recoverable(error_message(&error.to_string()))),
                     }
                 }
             }
-            ("vault", None) => Err(StartFailure::fatal(failed("provider vault needs a vault block in the task"))),
-            (other, _) => Err(StartFailure::fatal(failed(&format!("unknown provider {other:?}: use nomad or vault")))),
+            ("vault", None) => {
+                Err(StartFailure::fatal(error_message("provider vault needs a vault block in the task")))
+            }
+            (other, _) => {
+                Err(StartFailure::fatal(error_message(&format!("unknown provider {other:?}: use nomad or vault"))))
+            }
         }
     }
 
@@ -104,17 +111,17 @@ impl SecretsHook {
         key: DataKey,
         describe: impl Fn(Option<String>) -> String,
     ) -> Items {
-        let mut access = Access::new(&self.catalog, task.alloc().id(), task.name());
+        let mut access = TaskAccess::new(&self.catalog, task.alloc().id(), task.name());
         let mut watch = access.watch(key.clone());
         let (report_at, mut reported) = (Instant::now() + MISSING_EVENT_DELAY, String::new());
         loop {
             let message = match authorize(access.acl().as_ref(), &key, watch.latest()) {
-                Read::Value(value) => match &value.variable {
+                ReadOutcome::Value(value) => match &value.variable {
                     Some(variable) => return variable.items.0.clone(),
                     None => describe(None),
                 },
-                Read::Pending => describe(None),
-                Read::Denied(permission) => describe(Some(format!("waiting for {permission}"))),
+                ReadOutcome::Pending => describe(None),
+                ReadOutcome::Denied(permission) => describe(Some(format!("waiting for {permission}"))),
             };
             tokio::select! {
                 () = watch.changed() => {}
@@ -145,8 +152,11 @@ fn check_references(task: &Task, secrets: &SecretMap) -> Result<(), StartFailure
         |reference: &&str| task.secrets.iter().any(|block| reference.starts_with(&format!("secret.{}.", block.name)));
     match references.filter(is_declared).find(|reference| !secrets.contains_key(*reference)) {
         Some(reference) => {
-            let known: Vec<&str> = secrets.keys().map(String::as_str).collect();
-            Err(StartFailure::recoverable(format!("${{{reference}}} does not exist; there are: {}", known.join(", "))))
+            let available: Vec<&str> = secrets.keys().map(String::as_str).collect();
+            Err(StartFailure::recoverable(format!(
+                "${{{reference}}} does not exist; there are: {}",
+                available.join(", ")
+            )))
         }
         None => Ok(()),
     }

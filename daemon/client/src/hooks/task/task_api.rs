@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use tokio::net::UnixListener;
 
 use crate::context::Context;
-use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
 const SOCKET: &str = "api.sock";
 /// Further connections of a task wait until one of these is closed.
@@ -27,12 +27,12 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 struct TaskApiHook {
     context: Arc<Context>,
-    serving: Option<Background>,
+    server: Option<BackgroundTask>,
 }
 
 pub(super) fn hook(context: &Arc<Context>, task: &Task) -> Option<Box<dyn TaskHook>> {
     let has_process = task.driver != nomadd_driver::mock::NAME;
-    has_process.then(|| Box::new(TaskApiHook { context: Arc::clone(context), serving: None }) as _)
+    has_process.then(|| Box::new(TaskApiHook { context: Arc::clone(context), server: None }) as _)
 }
 
 #[async_trait]
@@ -47,13 +47,13 @@ impl TaskHook for TaskApiHook {
 
     /// Most tasks never use the socket, so a task starts without it if it cannot be created.
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if self.serving.is_some() {
+        if self.server.is_some() {
             return Ok(());
         }
         let directory = task.directory().secrets;
         let bound = task.alloc().pool().run(move || bind(&directory)).await.map_err(StartFailure::recoverable)?;
         match bound.and_then(UnixListener::from_std) {
-            Ok(listener) => self.serving = Some(task.alloc().spawn(serve(Arc::clone(&self.context), listener))),
+            Ok(listener) => self.server = Some(task.alloc().spawn(serve(Arc::clone(&self.context), listener))),
             Err(error) if start.origin == TaskOrigin::Start => {
                 start.notes.push(format!("The task has no Task API: cannot create secrets/{SOCKET}: {error}"));
             }

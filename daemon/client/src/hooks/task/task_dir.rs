@@ -34,10 +34,10 @@ impl TaskHook for TaskDirHook {
         let definition = task.definition();
         let has_credentials = definition.vault.is_some()
             || !definition.secrets.is_empty()
-            || identity::exposed(&definition).next().is_some();
+            || identity::exposed_identities(&definition).next().is_some();
         let built = self.0.pool.run(move || {
             directory.build_task(&name, definition.resources.secrets_mb)?;
-            if has_credentials { directory.keep_private_in_memory(&name, PRIVATE_MB) } else { Ok(()) }
+            if has_credentials { directory.mount_private_tmpfs(&name, PRIVATE_MB) } else { Ok(()) }
         });
         built.await.map_err(StartFailure::recoverable)?.map_err(|error| StartFailure::recoverable(error_chain(&error)))
     }

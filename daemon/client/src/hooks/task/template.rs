@@ -19,13 +19,13 @@ use tokio::sync::Mutex;
 use self::watcher::Watcher;
 use super::vault::Session;
 use crate::context::Context;
-use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
 pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<Session>) -> Option<Box<dyn TaskHook>> {
     if task.templates.is_empty() {
         return None;
     }
-    Some(Box::new(TemplateHook { context: Arc::clone(context), vault, watcher: None, watching: None }))
+    Some(Box::new(TemplateHook { context: Arc::clone(context), vault, watcher: None, watch_task: None }))
 }
 
 struct TemplateHook {
@@ -34,7 +34,7 @@ struct TemplateHook {
     /// Lives across restarts, so that its subscriptions keep their data while no server responds.
     watcher: Option<Arc<Mutex<Watcher>>>,
     /// Holds the watcher's lock from `poststart` to `pre_kill` or the next `prestart`.
-    watching: Option<Background>,
+    watch_task: Option<BackgroundTask>,
 }
 
 #[async_trait]
@@ -44,7 +44,7 @@ impl TaskHook for TemplateHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        self.watching = None;
+        self.watch_task = None;
         let watcher = match &self.watcher {
             Some(watcher) => watcher,
             None => {
@@ -61,16 +61,16 @@ impl TaskHook for TemplateHook {
 
     async fn poststart(&mut self, task: &TaskHandle) {
         let Some(watcher) = self.watcher.clone() else { return };
-        self.watching = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
+        self.watch_task = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
     }
 
     /// A script that dies with the task must not count as a failure, and a task that is stopping needs no restart.
     async fn pre_kill(&mut self, _task: &TaskHandle) {
-        self.watching = None;
+        self.watch_task = None;
     }
 
     async fn stop(&mut self, _task: &TaskHandle) {
-        self.watching = None;
+        self.watch_task = None;
         self.watcher = None;
     }
 }

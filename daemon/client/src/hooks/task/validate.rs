@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::allocation::limits::{kill_signal, lost_cores};
-use crate::allocation::task::{Recoverability, Step};
+use crate::allocation::limits::{kill_signal, missing_cores_error};
+use crate::allocation::task::{Recoverability, StartStep};
 use crate::context::Context;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
@@ -40,13 +40,13 @@ impl TaskHook for ValidateHook {
                     "running as user {user:?} is disallowed for driver {:?} (client.options of the node: user.denylist, user.checked_drivers)",
                     definition.driver
                 );
-                return Err(StartFailure::new(Step::Validation, message, Recoverability::Fatal));
+                return Err(StartFailure::new(StartStep::Validation, message, Recoverability::Fatal));
             }
         }
         let assigned = task.alloc().assigned();
         let resources = assigned.allocation.allocated_resources.tasks.get(task.name());
         resources
-            .and_then(|task_resources| lost_cores(task_resources, &self.0.node()))
-            .map_or(Ok(()), |lost| Err(StartFailure::fatal(lost)))
+            .and_then(|task_resources| missing_cores_error(task_resources, &self.0.node()))
+            .map_or(Ok(()), |lost_cores_message| Err(StartFailure::fatal(lost_cores_message)))
     }
 }

@@ -15,18 +15,18 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::secrets::SecretWatch;
 pub(super) use self::session::Session;
 use super::identity;
-use crate::hooks::retry::Retry;
-use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
-use crate::vault::{Due, Lease, VaultError};
+use crate::hooks::retry::HookRetry;
+use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::vault::{Lease, LeaseAction, VaultError};
 
-const PRIVATE_NAME: &str = "vault-token";
+const PRIVATE_FILE: &str = "vault-token";
 const TOKEN_FILE: &str = "secrets/vault_token";
 
 struct VaultHook {
     block: Block,
     /// Absent if the node has no such cluster.
     session: Option<Session>,
-    renewal: Option<Background>,
+    renewal: Option<BackgroundTask>,
 }
 
 /// The login of one task.
@@ -38,7 +38,7 @@ struct Login {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Token {
+struct VaultToken {
     secret: Redacted<String>,
     lease: Lease,
 }
@@ -55,22 +55,22 @@ impl TaskHook for VaultHook {
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
         let Some(session) = self.session.clone() else {
-            let cluster = session::cluster(&self.block);
+            let cluster = session::cluster_name(&self.block);
             return Err(StartFailure::fatal(format!(
                 "Vault: the agent of this node has no enabled vault block {cluster:?}"
             )));
         };
         let login = Login { task: task.clone(), block: self.block.clone(), session };
         // A renewed token is replaced by the running loop. One that was left to expire is replaced at the next start.
-        let saved: Option<Token> = task_files::load_private(task, PRIVATE_NAME).await;
-        if self.renewal.is_some() && saved.as_ref().is_none_or(|token| login.renews(token)) {
+        let saved: Option<VaultToken> = task_files::load_private(task, PRIVATE_FILE).await;
+        if self.renewal.is_some() && saved.as_ref().is_none_or(|token| login.should_renew(token)) {
             return Ok(());
         }
         let token = match start.origin {
-            TaskOrigin::Adopted => saved.inspect(|token| login.provide(token)),
+            TaskOrigin::Adopted => saved.inspect(|token| login.expose_token(token)),
             TaskOrigin::Start => {
                 let now = task.alloc().runtime().clock.now();
-                let token = match saved.filter(|token| !token.lease.has_ended(now)) {
+                let token = match saved.filter(|token| !token.lease.is_expired(now)) {
                     Some(token) => token,
                     None => {
                         login.log_in().await.map_err(|error| StartFailure::recoverable(login_error_message(&error)))?
@@ -86,13 +86,13 @@ impl TaskHook for VaultHook {
 }
 
 impl Login {
-    fn renews(&self, token: &Token) -> bool {
+    fn should_renew(&self, token: &VaultToken) -> bool {
         token.lease.renewable && !self.block.allow_token_expiration
     }
 
     /// Logs in, and retries for as long as Vault is unavailable.
-    async fn log_in(&self) -> Result<Token, VaultError> {
-        let (mut retry, name) = (Retry::new(), format!("vault_{}", session::cluster(&self.block)));
+    async fn log_in(&self) -> Result<VaultToken, VaultError> {
+        let (mut retry, name) = (HookRetry::new(), format!("vault_{}", session::cluster_name(&self.block)));
         loop {
             // An outage may outlast the identity's TTL.
             let jwt = identity::sign(&self.task, &name).await;
@@ -100,65 +100,65 @@ impl Login {
             match self.session.vault().login(&self.block.role, &jwt).await {
                 Ok(auth) => {
                     let secret = Redacted(auth["client_token"].as_str().unwrap_or_default().to_owned());
-                    return Ok(Token { secret, lease: Lease::granted(&auth, now) });
+                    return Ok(VaultToken { secret, lease: Lease::from_grant(&auth, now) });
                 }
-                Err(error) if error.is_outage() => retry.pause(&self.task, login_error_message(&error)).await,
+                Err(error) if error.is_outage() => retry.back_off(&self.task, login_error_message(&error)).await,
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Renews the token, and logs in again when that is no longer possible.
-    async fn maintain(self, mut token: Option<Token>) {
+    async fn maintain(self, mut token: Option<VaultToken>) {
         loop {
             if let Some(token) = token.take() {
-                if !self.renews(&token) || token.lease.due() == Due::Never {
+                if !self.should_renew(&token) || token.lease.next_action() == LeaseAction::Never {
                     return;
                 }
                 self.renew_while_possible(token).await;
             }
-            let mut retry = Retry::new();
-            let new = loop {
+            let mut retry = HookRetry::new();
+            let new_token = loop {
                 match self.log_in().await {
                     Ok(token) => break token,
-                    Err(error) => retry.pause(&self.task, login_error_message(&error)).await,
+                    Err(error) => retry.back_off(&self.task, login_error_message(&error)).await,
                 }
             };
-            if let Err(message) = self.publish(&new).await {
+            if let Err(message) = self.publish(&new_token).await {
                 self.task.emit(TaskEventKind::HookFailed, message).await;
             }
             let reason = "Vault: new Vault token acquired".to_owned();
             self.task.apply_change_mode(&self.block.change_mode, &self.block.change_signal, reason).await;
-            token = Some(new);
+            token = Some(new_token);
         }
     }
 
     /// Returns when the token is about to reach its maximum TTL, or Vault rejects it.
-    async fn renew_while_possible(&self, mut token: Token) {
+    async fn renew_while_possible(&self, mut token: VaultToken) {
         let (clock, vault) = (&self.task.alloc().runtime().clock, self.session.vault());
-        while let Due::Renew(time) = token.lease.due() {
-            tokio::time::sleep(time.since(clock.now()).to_std()).await;
-            let mut retry = Retry::new();
+        while let LeaseAction::Renew(due_at) = token.lease.next_action() {
+            tokio::time::sleep(due_at.since(clock.now()).to_std()).await;
+            let mut retry = HookRetry::new();
             token.lease = loop {
                 let now = clock.now();
                 match vault.renew_token(&token.secret, token.lease.increment).await {
                     Ok(seconds) => break token.lease.renewed(seconds, now),
                     Err(error) if error.is_outage() => {
-                        retry.pause(&self.task, format!("Vault: cannot renew the token: {error}")).await;
+                        retry.back_off(&self.task, format!("Vault: cannot renew the token: {error}")).await;
                     }
                     Err(_) => return,
                 }
             };
-            task_files::save_private(&self.task, PRIVATE_NAME, &token).await;
+            task_files::save_private(&self.task, PRIVATE_FILE, &token).await;
         }
-        if let Due::Replace(time) = token.lease.due() {
-            tokio::time::sleep(time.since(clock.now()).to_std()).await;
+        if let LeaseAction::Replace(due_at) = token.lease.next_action() {
+            tokio::time::sleep(due_at.since(clock.now()).to_std()).await;
         }
     }
 
-    async fn publish(&self, token: &Token) -> Result<(), String> {
-        task_files::save_private(&self.task, PRIVATE_NAME, token).await;
-        self.provide(token);
+    async fn publish(&self, token: &VaultToken) -> Result<(), String> {
+        task_files::save_private(&self.task, PRIVATE_FILE, token).await;
+        self.expose_token(token);
         if self.block.disable_file {
             return Ok(());
         }
@@ -166,13 +166,13 @@ impl Login {
         written.map_err(|error| format!("Vault: cannot write {TOKEN_FILE}: {error}"))
     }
 
-    fn provide(&self, token: &Token) {
+    fn expose_token(&self, token: &VaultToken) {
         self.session.set_token(token.secret.clone());
         if self.block.env {
-            self.task.provide_variable("VAULT_TOKEN", &token.secret);
+            self.task.set_credential_variable("VAULT_TOKEN", &token.secret);
             let namespace = &self.session.vault().config.namespace;
             if !namespace.is_empty() {
-                self.task.provide_variable("VAULT_NAMESPACE", namespace);
+                self.task.set_credential_variable("VAULT_NAMESPACE", namespace);
             }
         }
     }

@@ -8,7 +8,7 @@ use nomadd_driver::TaskVolume;
 use nomadd_model::{HostVolumeInfo, Task, TaskGroup, VolumeMount};
 use nomadd_supervisor::container::{Access, Propagation};
 
-use crate::allocation::shared::group_of;
+use crate::allocation::shared::job_and_group;
 use crate::environment::Environment;
 use crate::hooks::{MountedVolume, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 use crate::storage::{Storage, alloc_index};
@@ -27,15 +27,25 @@ impl TaskHook for VolumesHook {
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
         let (alloc, assigned) = (task.alloc(), task.alloc().assigned());
-        let Some((_, group)) = group_of(&assigned).filter(|_| start.origin == TaskOrigin::Start) else { return Ok(()) };
+        let Some((_, group)) = job_and_group(&assigned).filter(|_| start.origin == TaskOrigin::Start) else {
+            return Ok(());
+        };
         let (definition, environment) = (task.definition(), task.environment());
-        let csi = published(task, &definition).await?;
-        let resolve =
-            || of_task(&definition, group, &assigned.allocation.name, &alloc.node().host_volumes, &csi, &environment);
+        let csi = mounted_csi_volumes(task, &definition).await?;
+        let resolve = || {
+            resolve_mounts(
+                &definition,
+                group,
+                &assigned.allocation.name,
+                &alloc.node().host_volumes,
+                &csi,
+                &environment,
+            )
+        };
         let mut mounts = resolve();
         if mounts.is_err() {
             // After a reboot, the plugin of a dynamic volume may still be restoring it.
-            self.0.host_volumes_restored().await;
+            self.0.wait_for_host_volumes().await;
             mounts = resolve();
         }
         start.mounts.extend(mounts?);
@@ -44,7 +54,10 @@ impl TaskHook for VolumesHook {
 }
 
 /// The task's CSI volumes that are mounted now, by label. Without its mount a task would write to the node's own disk.
-async fn published(task: &TaskHandle, definition: &Task) -> Result<BTreeMap<String, MountedVolume>, StartFailure> {
+async fn mounted_csi_volumes(
+    task: &TaskHandle,
+    definition: &Task,
+) -> Result<BTreeMap<String, MountedVolume>, StartFailure> {
     let mut volumes = BTreeMap::new();
     for VolumeMount { volume: label, .. } in &definition.volume_mounts {
         let Some(volume) = task.alloc().volume(label) else { continue };
@@ -60,10 +73,10 @@ async fn published(task: &TaskHandle, definition: &Task) -> Result<BTreeMap<Stri
 }
 
 /// The mounts of a task, or an error that names the unavailable volume.
-fn of_task(
+fn resolve_mounts(
     task: &Task,
     group: &TaskGroup,
-    allocation: &str,
+    alloc_name: &str,
     host: &BTreeMap<String, HostVolumeInfo>,
     csi: &BTreeMap<String, MountedVolume>,
     environment: &Environment,
@@ -72,29 +85,29 @@ fn of_task(
     let mount = |mount: &VolumeMount| {
         let VolumeMount { destination, propagation_mode, read_only, se_linux_label: _, volume } = mount;
         let request = group.volumes.get(volume).ok_or_else(|| fatal(format!("the group has no volume {volume:?}")))?;
-        let source = request.source_for(alloc_index(allocation));
-        let found = if request.is_csi() {
+        let source = request.source_for(alloc_index(alloc_name));
+        let resolved = if request.is_csi() {
             let unmounted = || fatal(format!("volume {volume:?}: the CSI volume {source:?} is no longer mounted"));
             csi.get(volume).cloned().ok_or_else(unmounted)?
         } else {
-            let found = host.get(&source).ok_or_else(|| {
+            let resolved = host.get(&source).ok_or_else(|| {
                 StartFailure::recoverable(format!(
                     "volume {volume:?}: this node offers no host_volume {source:?}: it is not configured, its path \
                      is missing, or its file system does not respond; see the agent's log"
                 ))
             })?;
-            MountedVolume { path: found.path.as_str().into(), read_only: found.read_only }
+            MountedVolume { path: resolved.path.as_str().into(), read_only: resolved.read_only }
         };
         let mode = environment.interpolate(propagation_mode);
-        let propagation = Propagation::from_word(&mode)
+        let propagation = Propagation::from_mode(&mode)
             .ok_or_else(|| fatal(format!("volume {volume:?}: the propagation_mode {mode:?} is not known")))?;
-        if found.read_only && !request.read_only && !read_only {
+        if resolved.read_only && !request.read_only && !read_only {
             return Err(fatal(format!("volume {volume:?}: the host_volume {source:?} is read-only on this node")));
         }
-        let read_only = *read_only || request.read_only || found.read_only;
+        let read_only = *read_only || request.read_only || resolved.read_only;
         Ok(TaskVolume {
             name: volume.clone(),
-            source: found.path,
+            source: resolved.path,
             destination: environment.interpolate(destination).into(),
             access: if read_only { Access::ReadOnly } else { Access::ReadWrite },
             propagation,
@@ -115,38 +128,38 @@ mod tests {
     ) -> Result<Vec<TaskVolume>, StartFailure> {
         let mut request = VolumeRequest { kind: "host".into(), source: "data".into(), ..VolumeRequest::default() };
         let mut mount = VolumeMount { volume: "v".into(), destination: "/d".into(), ..VolumeMount::default() };
-        let mut found = HostVolumeInfo { path: "/srv/data".into(), ..HostVolumeInfo::default() };
-        change(&mut request, &mut mount, &mut found);
+        let mut host_volume = HostVolumeInfo { path: "/srv/data".into(), ..HostVolumeInfo::default() };
+        change(&mut request, &mut mount, &mut host_volume);
         let mut group = TaskGroup::default();
         group.volumes.insert("v".into(), request);
         let task = Task { volume_mounts: vec![mount], ..Task::default() };
-        let host = BTreeMap::from([("data".to_owned(), found.clone()), ("data[7]".to_owned(), found)]);
+        let host = BTreeMap::from([("data".to_owned(), host_volume.clone()), ("data[7]".to_owned(), host_volume)]);
         let csi = BTreeMap::from([("v".to_owned(), MountedVolume { path: "/csi/v".into(), read_only: false })]);
-        of_task(&task, &group, "j.g[7]", &host, &csi, &Environment::default())
+        resolve_mounts(&task, &group, "j.g[7]", &host, &csi, &Environment::default())
     }
 
     #[test]
-    fn a_volume_is_read_only_if_anyone_says_so() {
+    fn mount_is_read_only_if_request_mount_or_host_volume_is() {
         let access = |change: fn(&mut VolumeRequest, &mut VolumeMount, &mut HostVolumeInfo)| {
-            mounts(change).map(|it| it[0].access)
+            mounts(change).map(|resolved| resolved[0].access)
         };
         assert_eq!(access(|_, _, _| ()), Ok(Access::ReadWrite));
         assert_eq!(access(|request, _, _| request.read_only = true), Ok(Access::ReadOnly));
         assert_eq!(access(|_, mount, _| mount.read_only = true), Ok(Access::ReadOnly));
         assert_eq!(
-            access(|request, _, found| (request.read_only, found.read_only) = (true, true)),
+            access(|request, _, host_volume| (request.read_only, host_volume.read_only) = (true, true)),
             Ok(Access::ReadOnly)
         );
-        let error = access(|_, _, found| found.read_only = true).unwrap_err();
+        let error = access(|_, _, host_volume| host_volume.read_only = true).unwrap_err();
         assert!(error.message.contains("is read-only on this node"), "{error:?}");
     }
 
     #[test]
-    fn a_volume_per_allocation_is_the_one_of_its_number() {
+    fn per_alloc_volume_is_selected_by_allocation_index() {
         assert!(mounts(|request, _, _| request.per_alloc = true).is_ok());
         let error = mounts(|request, _, _| (request.source, request.per_alloc) = ("x".into(), true)).unwrap_err();
         assert!(error.message.starts_with("volume \"v\": this node offers no host_volume \"x[7]\""), "{error:?}");
-        assert_eq!(error.retry, Recoverability::Recoverable, "its file system may respond later");
+        assert_eq!(error.recoverability, Recoverability::Recoverable, "its file system may respond later");
     }
 
     #[test]

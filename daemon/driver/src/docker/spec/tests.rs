@@ -12,15 +12,20 @@ struct Fixture {
     config: Value,
     image: ImageConfig,
     settings: DockerConfig,
-    change: Box<dyn Fn(&mut TaskContext)>,
+    customize_task: Box<dyn Fn(&mut TaskContext)>,
 }
 
 fn with_config(config: Value) -> Fixture {
-    Fixture { config, image: ImageConfig::default(), settings: DockerConfig::default(), change: Box::new(|_| ()) }
+    Fixture {
+        config,
+        image: ImageConfig::default(),
+        settings: DockerConfig::default(),
+        customize_task: Box::new(|_| ()),
+    }
 }
 
 impl Fixture {
-    fn process(mut self) -> Result<ProcessSpec, String> {
+    fn build_spec(mut self) -> Result<ProcessSpec, String> {
         let temp_dir = std::env::temp_dir().join(format!("nomadd-spec-{}-{:p}", std::process::id(), &self));
         let root = temp_dir.join("root");
         std::fs::create_dir_all(&root).unwrap();
@@ -28,11 +33,11 @@ impl Fixture {
         if self.config.get("command").is_none() && self.image.cmd.is_empty() {
             self.config["command"] = json!("/bin/true");
         }
-        let config = Reader::interpolated("docker", &keys::KEYS, &self.config).unwrap();
+        let config = ConfigReader::interpolated("docker", &keys::KEYS, &self.config).unwrap();
         keys::reject_unsupported(&config).map_err(|error| error.to_string())?;
-        let store = Store::at(&temp_dir);
+        let store = Store::from_existing(&temp_dir);
         let mut task = context(Value::Null);
-        (self.change)(&mut task);
+        (self.customize_task)(&mut task);
         let helper = Path::new("/no/helper");
         let inputs = SpecInputs {
             settings: &self.settings,
@@ -42,25 +47,25 @@ impl Fixture {
             image: &self.image,
             root: &root,
         };
-        let process = inputs.process(task).map_err(|error| error.to_string());
+        let process = inputs.build(task).map_err(|error| error.to_string());
         std::fs::remove_dir_all(&temp_dir).unwrap();
         process
     }
 
     fn container(self) -> ContainerSpec {
-        *self.process().unwrap().container.unwrap()
+        *self.build_spec().unwrap().container.unwrap()
     }
 }
 
 #[test]
-fn entrypoint_command_and_arguments_are_put_together_as_docker_does() {
+fn entrypoint_command_and_args_combine_as_in_docker() {
     let image = |entrypoint: &[&str], cmd: &[&str]| ImageConfig {
         entrypoint: entrypoint.iter().map(|word| (*word).to_owned()).collect(),
         cmd: cmd.iter().map(|word| (*word).to_owned()).collect(),
         ..ImageConfig::default()
     };
     let check = |config: Value, image_config: ImageConfig, expected: &[&str]| {
-        let spec = Fixture { image: image_config, ..with_config(config) }.process().unwrap();
+        let spec = Fixture { image: image_config, ..with_config(config) }.build_spec().unwrap();
         assert_eq!(spec.argv, expected.iter().map(OsString::from).collect::<Vec<_>>());
     };
     check(json!({}), image(&["/entry"], &["a", "b"]), &["/entry", "a", "b"]);
@@ -80,21 +85,22 @@ fn user_working_directory_and_env_default_to_the_images() {
         cmd: vec!["./run".into()],
         ..ImageConfig::default()
     };
-    let spec = Fixture { image: image.clone(), ..with_config(json!({})) }.process().unwrap();
+    let spec = Fixture { image: image.clone(), ..with_config(json!({})) }.build_spec().unwrap();
     assert_eq!((spec.program, spec.working_directory), (PathBuf::from("/srv/./run"), PathBuf::from("/srv")));
     assert_eq!((spec.env["A"].as_str(), spec.env["KIND"].as_str(), spec.env["HOME"].as_str()), ("b", "image", "/"));
     let user = spec.container.unwrap().user;
     assert_eq!((user.uid, user.gid), (33, 34));
-    let change = Box::new(|task: &mut TaskContext| task.user = Some("7".into()));
-    let spec =
-        Fixture { image, change, ..with_config(json!({"work_dir": "/x", "group_add": ["50"]})) }.process().unwrap();
+    let customize_task = Box::new(|task: &mut TaskContext| task.user = Some("7".into()));
+    let spec = Fixture { image, customize_task, ..with_config(json!({"work_dir": "/x", "group_add": ["50"]})) }
+        .build_spec()
+        .unwrap();
     assert_eq!(spec.working_directory, PathBuf::from("/x"));
     let user = spec.container.unwrap().user;
     assert_eq!((user.uid, user.gid, user.groups), (7, 0, vec![50]));
 }
 
 #[test]
-fn a_container_is_confined_unless_the_task_is_allowed_more() {
+fn container_is_confined_by_default() {
     let defaults = with_config(json!({})).container();
     assert_eq!((defaults.seccomp, defaults.new_privileges), (Seccomp::Default, NewPrivileges::Deny));
     assert!(
@@ -106,20 +112,26 @@ fn a_container_is_confined_unless_the_task_is_allowed_more() {
     assert_eq!((unconfined.seccomp, unconfined.new_privileges), (Seccomp::Off, NewPrivileges::Allow));
     assert!(unconfined.capabilities.is_empty());
     let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
-    let all = Fixture { settings, ..with_config(json!({"privileged": true})) }.container();
-    assert!(all.privileged == Privileged::Yes && all.capabilities.len() == 41 && all.masked_paths.is_empty());
-    let has_host_device = |name: &str| all.devices.iter().any(|device| device.target == Path::new("/dev").join(name));
+    let privileged = Fixture { settings, ..with_config(json!({"privileged": true})) }.container();
+    assert!(
+        privileged.privileged == PrivilegeMode::Privileged
+            && privileged.capabilities.len() == 41
+            && privileged.masked_paths.is_empty()
+    );
+    let has_host_device =
+        |name: &str| privileged.devices.iter().any(|device| device.target == Path::new("/dev").join(name));
     assert_eq!(has_host_device("fuse"), Path::new("/dev/fuse").exists());
     assert!(!has_host_device("null") && !has_host_device("console") && !has_host_device("pts/0"));
     let shared = with_config(json!({"pid_mode": "host", "ipc_mode": "host", "network_mode": "none", "hostname": "me"}));
     let shared = shared.container();
-    assert_eq!((shared.namespaces.pid, shared.namespaces.ipc), (Share::Host, Share::Host));
+    assert_eq!((shared.namespaces.pid, shared.namespaces.ipc), (NamespaceMode::Host, NamespaceMode::Host));
     assert_eq!((shared.namespaces.network, shared.hostname.as_deref()), (Network::None, Some("me")));
 }
 
 #[test]
-fn every_user_may_listen_on_every_port_unless_the_job_says_otherwise() {
-    let ambient_capabilities = |config: Value| with_config(config).container().ambient.into_iter().collect::<Vec<_>>();
+fn any_user_can_bind_low_ports_by_default() {
+    let ambient_capabilities =
+        |config: Value| with_config(config).container().ambient_capabilities.into_iter().collect::<Vec<_>>();
     assert_eq!(ambient_capabilities(json!({})), ["CAP_NET_BIND_SERVICE"]);
     for config in [json!({"network_mode": "host"}), json!({"network_mode": "none"}), json!({"cap_drop": ["all"]})] {
         assert!(ambient_capabilities(config.clone()).is_empty(), "{config}");
@@ -128,7 +140,7 @@ fn every_user_may_listen_on_every_port_unless_the_job_says_otherwise() {
 
 #[test]
 fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
-    let change = Box::new(|task: &mut TaskContext| {
+    let customize_task = Box::new(|task: &mut TaskContext| {
         task.volumes = vec![crate::task::TaskVolume {
             name: "data".into(),
             source: "/srv".into(),
@@ -138,7 +150,7 @@ fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
         }];
     });
     let inner = json!({"mount": {"type": "tmpfs", "target": "/data/inner"}});
-    let mounts = Fixture { change, ..with_config(inner) }.container().mounts;
+    let mounts = Fixture { customize_task, ..with_config(inner) }.container().mounts;
     let index_of = |target: &str| mounts.iter().position(|mount| mount.target == Path::new(target)).unwrap();
     assert!(index_of("/data") < index_of("/data/inner"));
     // In the test context the allocation directory is /, the shared directory /tmp and the task directory /usr.
@@ -150,13 +162,13 @@ fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
 
 #[test]
 fn a_read_only_etc_mount_keeps_its_own_files() {
-    let names = |config: Value| {
+    let etc_targets = |config: Value| {
         let targets = with_config(config).container().mounts.into_iter().map(|mount| mount.target);
         targets.filter(|target| target.starts_with("/etc")).collect::<Vec<_>>()
     };
     let files = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"].map(PathBuf::from);
-    assert_eq!(names(json!({})), files);
-    let etc = |readonly: bool| names(json!({"mount": {"type": "tmpfs", "target": "/etc", "readonly": readonly}}));
+    assert_eq!(etc_targets(json!({})), files);
+    let etc = |readonly: bool| etc_targets(json!({"mount": {"type": "tmpfs", "target": "/etc", "readonly": readonly}}));
     assert_eq!(etc(false), [&[PathBuf::from("/etc")][..], &files].concat());
     assert_eq!(etc(true), [PathBuf::from("/etc")]);
 }
@@ -169,7 +181,7 @@ fn an_image_volume_cannot_name_a_host_path() {
     let volumes = |config: Value| {
         let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
         let mounts = Fixture { image: image.clone(), settings, ..with_config(config) }.container().mounts;
-        let is_volume = |mount: &Mount| matches!(mount.source, Source::Bind { recursion: Recursion::Only, .. });
+        let is_volume = |mount: &Mount| matches!(mount.source, Source::Bind { recursion: Recursion::NonRecursive, .. });
         mounts.into_iter().filter(is_volume).map(|mount| mount.target).collect::<Vec<_>>()
     };
     assert_eq!(volumes(json!({"readonly_rootfs": true})), [PathBuf::from("/data")]);
@@ -178,34 +190,34 @@ fn an_image_volume_cannot_name_a_host_path() {
 }
 
 #[test]
-fn limits_and_switches_are_as_the_task_says() {
+fn applies_task_limits_and_options() {
     let config = json!({"ulimit": {"nofile": "10:20", "core": "0"}, "pids_limit": 50, "memory_hard_limit": 64,
         "cpuset_cpus": "0-1", "oom_score_adj": 5, "init": true, "readonly_rootfs": true, "shm_size": 1000,
         "logging": {"type": "none"}, "devices": [{"host_path": "/dev/zero", "container_path": "/dev/nothing"}]});
-    let spec = with_config(config).process().unwrap();
-    let limits: Vec<_> = spec.rlimits.iter().map(|limit| (limit.number, limit.soft, limit.hard)).collect();
+    let spec = with_config(config).build_spec().unwrap();
+    let limits: Vec<_> = spec.rlimits.iter().map(|limit| (limit.resource, limit.soft, limit.hard)).collect();
     assert_eq!(limits, [(libc::RLIMIT_CORE, 0, 0), (libc::RLIMIT_NOFILE, 10, 20)]);
     assert_eq!((spec.limits.pids, spec.limits.memory_max_bytes), (Some(50), Some(64 << 20)));
     assert_eq!((spec.limits.cores.as_deref(), spec.oom_score_adj, spec.log.disabled), (Some("0-1"), 5, true));
     let container = spec.container.unwrap();
-    assert_eq!((container.init, container.root_access, container.shm_size), (Init::Small, Access::ReadOnly, 1000));
+    assert_eq!((container.init, container.root_access, container.shm_size), (Init::Minimal, Access::ReadOnly, 1000));
     assert_eq!(container.devices[0].target, PathBuf::from("/dev/nothing"));
 }
 
 #[test]
 fn a_ulimit_that_raises_priority_needs_cap_sys_nice() {
     let with_rtprio = || with_config(json!({"ulimit": {"rtprio": "99"}}));
-    let refused = with_rtprio().process().unwrap_err();
-    assert!(refused.contains("preempt all other processes, but the agent's allow_caps"), "{refused}");
+    let error = with_rtprio().build_spec().unwrap_err();
+    assert!(error.contains("preempt all other processes, but the agent's allow_caps"), "{error}");
     let settings = DockerConfig { allow_caps: ["CAP_SYS_NICE"].into(), ..DockerConfig::default() };
-    assert_eq!(Fixture { settings, ..with_rtprio() }.process().unwrap().rlimits[0].hard, 99);
+    assert_eq!(Fixture { settings, ..with_rtprio() }.build_spec().unwrap().rlimits[0].hard, 99);
 }
 
 #[test]
 fn cpu_hard_limit_caps_a_task_at_its_cpu() {
     let process = |config: Value, mhz: u64| {
-        let change = Box::new(move |task: &mut TaskContext| task.limits.cpu_shares = mhz);
-        Fixture { change, ..with_config(config) }.process()
+        let customize_task = Box::new(move |task: &mut TaskContext| task.limits.cpu_shares = mhz);
+        Fixture { customize_task, ..with_config(config) }.build_spec()
     };
     let quota = |config, mhz| process(config, mhz).map(|spec| (spec.limits.cpu_quota, spec.limits.cpu_period)).unwrap();
     // The test host has 2000 MHz cores.
@@ -218,11 +230,11 @@ fn cpu_hard_limit_caps_a_task_at_its_cpu() {
 }
 
 #[test]
-fn an_image_ends_by_its_own_signal_unless_the_job_names_one() {
+fn image_stop_signal_applies_unless_the_job_sets_kill_signal() {
     let signal = |stop_signal: &str, signal_source| {
         let image = ImageConfig { stop_signal: stop_signal.to_owned(), ..ImageConfig::default() };
-        let change = Box::new(move |task: &mut TaskContext| task.signal_source = signal_source);
-        Fixture { image, change, ..with_config(json!({})) }.process().map(|spec| spec.kill_signal)
+        let customize_task = Box::new(move |task: &mut TaskContext| task.signal_source = signal_source);
+        Fixture { image, customize_task, ..with_config(json!({})) }.build_spec().map(|spec| spec.kill_signal)
     };
     assert_eq!(signal("SIGQUIT", SignalSource::Driver), Ok(libc::SIGQUIT));
     assert_eq!(signal("SIGRTMIN+3", SignalSource::Driver), Ok(37));
@@ -265,17 +277,17 @@ fn unsupported_configurations_are_rejected_with_the_reason() {
         (json!({"logging": {"type": "syslog"}}), "names the log driver \"syslog\""),
         (json!({"mac_address": "x"}), "remove"),
     ] {
-        let error = with_config(config).process().unwrap_err();
+        let error = with_config(config).build_spec().unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
-    let mapped = |inside: i32| {
-        let change = ports(&[("NOMAD_HOST_PORT_db", "3306")]);
-        Fixture { change, ..with_config(json!({"port_map": {"db": inside}})) }.process()
+    let mapped = |container_port: i32| {
+        let customize_task = ports(&[("NOMAD_HOST_PORT_db", "3306")]);
+        Fixture { customize_task, ..with_config(json!({"port_map": {"db": container_port}})) }.build_spec()
     };
     assert!(mapped(3306).is_ok());
     assert!(mapped(80).unwrap_err().contains("use network { mode = \"bridge\" } with to = 80"));
     let in_group_network = |mapped_port: &'static str| Fixture {
-        change: Box::new(move |task| {
+        customize_task: Box::new(move |task| {
             task.network.namespace = Some("/run/netns/x".into());
             task.env.insert("NOMAD_HOST_PORT_db".into(), "3306".into());
             task.env.insert("NOMAD_PORT_db".into(), mapped_port.into());
@@ -283,5 +295,5 @@ fn unsupported_configurations_are_rejected_with_the_reason() {
         ..with_config(json!({"port_map": {"db": 80}, "sysctl": {"net.core.somaxconn": "1"}}))
     };
     assert_eq!(in_group_network("80").container().namespaces.network, Network::Path("/run/netns/x".into()));
-    assert!(in_group_network("3306").process().unwrap_err().contains("set to = 80 in"));
+    assert!(in_group_network("3306").build_spec().unwrap_err().contains("set to = 80 in"));
 }

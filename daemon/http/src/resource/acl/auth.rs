@@ -5,14 +5,14 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{Write, match_id, object_id, read, to_json_without};
+use super::{WriteRequest, apply_path_id, object_id, read, to_json_without};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 /// `GET /v1/acl/auth-methods`: public, so it shows only what a sign-in page needs.
-pub async fn methods(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn list_methods(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclAuthMethods]).await?;
     let stubs = state.acl_auth_methods().map(|method| {
         json!({
@@ -20,7 +20,7 @@ pub async fn methods(app: &App, req: ApiRequest) -> ApiResult {
             "CreateIndex": method.create_index, "ModifyIndex": method.modify_index,
         })
     });
-    response::read(&req, &meta, &stubs.collect::<Vec<_>>())
+    response::for_read(&req, &meta, &stubs.collect::<Vec<_>>())
 }
 
 /// `/v1/acl/auth-method` and `/v1/acl/auth-method/NAME`: create, read, update, delete.
@@ -30,26 +30,26 @@ pub async fn method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult
         let found = state
             .acl_auth_method(name)
             .ok_or_else(|| ApiError::not_found("ACL auth-method not found").with_meta(&meta))?;
-        return response::read(&req, &meta, &acl::redacted(found));
+        return response::for_read(&req, &meta, &acl::redacted(found));
     }
-    let request = Write::read(app, req).await?;
+    let request = WriteRequest::from_request(app, req).await?;
     if let Some(name) = name.filter(|_| request.is_delete()) {
         let deleted = acl::delete_auth_method(request.server, name).await;
-        return request.done(deleted).await;
+        return request.respond_with_index(deleted).await;
     }
     let method: AclAuthMethod = request.json()?;
     if name.is_some_and(|name| method.name != name) {
         return Err(ApiError::bad_request("ACL auth-method name does not match request path"));
     }
     let result = acl::put_auth_method(request.server, method).await;
-    request.answer(result.map(|(index, method)| (index, acl::redacted(&method)))).await
+    request.respond(result.map(|(index, method)| (index, acl::redacted(&method)))).await
 }
 
 /// `GET /v1/acl/binding-rules`.
-pub async fn rules(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn list_rules(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
     let omitted_fields = ["BindName", "BindType", "CreateTime", "ModifyTime", "Selector"];
-    response::read(
+    response::for_read(
         &req,
         &meta,
         &state.acl_binding_rules().map(|rule| to_json_without(rule, &omitted_fields)).collect::<Vec<_>>(),
@@ -61,41 +61,41 @@ pub async fn rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
     if let Some(id) = id.filter(|_| req.is_get()) {
         let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
         let found = state.acl_binding_rule(object_id(id, "binding rule")?);
-        return response::read(
+        return response::for_read(
             &req,
             &meta,
             found.ok_or_else(|| ApiError::not_found("ACL binding rule not found").with_meta(&meta))?,
         );
     }
-    let request = Write::read(app, req).await?;
+    let request = WriteRequest::from_request(app, req).await?;
     if let Some(id) = id.filter(|_| request.is_delete()) {
         let deleted = acl::delete_binding_rule(request.server, object_id(id, "binding rule")?).await;
-        return request.done(deleted).await;
+        return request.respond_with_index(deleted).await;
     }
     let mut rule: AclBindingRule = request.json()?;
-    match_id(&mut rule.id, id, "binding rule")?;
+    apply_path_id(&mut rule.id, id, "binding rule")?;
     let result = acl::put_binding_rule(request.server, rule).await;
-    request.answer(result).await
+    request.respond(result).await
 }
 
 /// `PUT /v1/acl/login`: exchanges a JWT for a token.
 pub async fn login(app: &App, req: ApiRequest) -> ApiResult {
-    let request = Write::read(app, req).await?;
+    let request = WriteRequest::from_request(app, req).await?;
     let result = acl::login(request.server, request.json()?).await;
-    request.answer(result).await
+    request.respond(result).await
 }
 
 /// `PUT /v1/acl/oidc/auth-url`.
 pub async fn oidc_url(app: &App, req: ApiRequest) -> ApiResult {
-    let request = Write::read(app, req).await?;
+    let request = WriteRequest::from_request(app, req).await?;
     let url = acl::oidc_auth_url(request.server, request.json()?).await;
     let index = request.server.state().index();
-    request.answer(url.map(|url| (index, url))).await
+    request.respond(url.map(|url| (index, url))).await
 }
 
 /// `PUT /v1/acl/oidc/complete-auth`.
 pub async fn oidc_complete(app: &App, req: ApiRequest) -> ApiResult {
-    let request = Write::read(app, req).await?;
+    let request = WriteRequest::from_request(app, req).await?;
     let result = acl::oidc_complete_auth(request.server, request.json()?).await;
-    request.answer(result).await
+    request.respond(result).await
 }

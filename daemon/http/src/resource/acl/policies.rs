@@ -5,7 +5,7 @@ use nomadd_model::AclPolicy;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{Write, read, require_segment, to_json_without};
+use super::{WriteRequest, read, require_segment, to_json_without};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -13,54 +13,55 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 fn caller_has_policy(req: &ApiRequest, name: &str) -> bool {
-    req.access.grant.policies.iter().any(|policy| policy.name == name)
+    req.authorization.grant.policies.iter().any(|policy| policy.name == name)
 }
 
 /// `GET /v1/acl/policies`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
-    let listed = state.acl_policies().filter(|policy| {
+    let visible = state.acl_policies().filter(|policy| {
         policy.name.starts_with(req.text("prefix"))
-            && (req.access.acl.is_management() || caller_has_policy(&req, &policy.name))
+            && (req.authorization.acl.is_management() || caller_has_policy(&req, &policy.name))
     });
-    response::read(&req, &meta, &listed.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>())
+    response::for_read(&req, &meta, &visible.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>())
 }
 
 /// `GET /v1/acl/policy/self`: those of the caller's token or workload identity; all for a management token.
 pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
-    if req.access.acl.is_management() {
+    if req.authorization.acl.is_management() {
         return list(app, req).await;
     }
     let (meta, _) = read(app, &req, &[Table::AclPolicies]).await?;
-    let stubs: Vec<_> = req.access.grant.policies.iter().map(|policy| to_json_without(policy, &["Rules"])).collect();
-    response::read(&req, &meta, &stubs)
+    let stubs: Vec<_> =
+        req.authorization.grant.policies.iter().map(|policy| to_json_without(policy, &["Rules"])).collect();
+    response::for_read(&req, &meta, &stubs)
 }
 
 /// `/v1/acl/policy/NAME`: read, write, delete.
-pub async fn one(app: &App, req: ApiRequest, name: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     require_segment(Some(name), "Missing Policy Name")?;
     if !req.is_get() {
-        return write(Write::read(app, req).await?, name).await;
+        return write(WriteRequest::from_request(app, req).await?, name).await;
     }
-    if !req.access.acl.is_management() && !caller_has_policy(&req, name) {
+    if !req.authorization.acl.is_management() && !caller_has_policy(&req, name) {
         return Err(denied("a management token, or a token that has this policy"));
     }
     let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
     let policy = state.acl_policy(name).ok_or_else(|| ApiError::not_found("ACL policy not found").with_meta(&meta))?;
     let mut value = to_json_without(policy, &[]);
     value["RulesJSON"] = Policy::parse(&policy.rules).map(|parsed| parsed.to_json(&policy.rules)).unwrap_or_default();
-    response::read(&req, &meta, &value)
+    response::for_read(&req, &meta, &value)
 }
 
-async fn write(request: Write<'_>, name: &str) -> ApiResult {
+async fn write(request: WriteRequest<'_>, name: &str) -> ApiResult {
     if request.is_delete() {
         let deleted = acl::delete_policy(request.server, name).await;
-        return request.done(deleted).await;
+        return request.respond_with_index(deleted).await;
     }
     let policy: AclPolicy = request.json()?;
     if policy.name != name {
         return Err(ApiError::bad_request("ACL policy name does not match request path"));
     }
     let result = acl::put_policy(request.server, policy).await;
-    request.done(result).await
+    request.respond_with_index(result).await
 }

@@ -4,7 +4,7 @@ use nomadd_model::AclRole;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{Write, match_id, object_id, read, require_segment};
+use super::{WriteRequest, apply_path_id, object_id, read, require_segment};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -12,15 +12,15 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 fn is_visible(req: &ApiRequest, role: &AclRole) -> bool {
-    req.access.acl.is_management() || req.access.grant.roles.contains(&role.id)
+    req.authorization.acl.is_management() || req.authorization.grant.roles.contains(&role.id)
 }
 
 /// `GET /v1/acl/roles`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclRoles]).await?;
     let prefix = req.text("prefix");
-    let listed = state.acl_roles().filter(|role| is_visible(&req, role) && role.id.to_string().starts_with(prefix));
-    response::read(&req, &meta, &listed.collect::<Vec<_>>())
+    let visible = state.acl_roles().filter(|role| is_visible(&req, role) && role.id.to_string().starts_with(prefix));
+    response::for_read(&req, &meta, &visible.collect::<Vec<_>>())
 }
 
 /// `GET /v1/acl/role/name/NAME`.
@@ -30,29 +30,31 @@ pub async fn by_name(app: &App, req: ApiRequest, name: &str) -> ApiResult {
 }
 
 /// `/v1/acl/role` and `/v1/acl/role/ID`: create, read, update, delete.
-pub async fn one(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
     require_segment(id, "missing ACL role ID")?;
     if let Some(id) = id.filter(|_| req.is_get()) {
         let id = id.parse().unwrap_or_default();
         return find(app, req, |role| role.id == id).await;
     }
-    let request = Write::read(app, req).await?;
+    let request = WriteRequest::from_request(app, req).await?;
     if let Some(id) = id.filter(|_| request.is_delete()) {
         let deleted = acl::delete_role(request.server, object_id(id, "role")?).await;
-        return request.done(deleted).await;
+        return request.respond_with_index(deleted).await;
     }
     let mut role: AclRole = request.json()?;
-    match_id(&mut role.id, id, "role")?;
+    apply_path_id(&mut role.id, id, "role")?;
     let result = acl::put_role(request.server, role).await;
-    request.answer(result).await
+    request.respond(result).await
 }
 
-async fn find(app: &App, req: ApiRequest, is_wanted: impl Fn(&AclRole) -> bool) -> ApiResult {
+async fn find(app: &App, req: ApiRequest, predicate: impl Fn(&AclRole) -> bool) -> ApiResult {
     let (meta, state) = read(app, &req, &[Table::AclRoles]).await?;
-    let found = state.acl_roles().find(|role| is_wanted(role) && is_visible(&req, role));
+    let found = state.acl_roles().find(|role| predicate(role) && is_visible(&req, role));
     match found {
-        Some(role) => response::read(&req, &meta, role),
-        None if req.access.acl.is_management() => Err(ApiError::not_found("ACL role not found").with_meta(&meta)),
+        Some(role) => response::for_read(&req, &meta, role),
+        None if req.authorization.acl.is_management() => {
+            Err(ApiError::not_found("ACL role not found").with_meta(&meta))
+        }
         None => Err(denied("a management token, or a token that has this role")),
     }
 }

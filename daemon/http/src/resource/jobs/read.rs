@@ -14,13 +14,13 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult, Meta};
 use crate::view;
 
-use super::super::allocations::parts;
+use super::super::allocations::requested_parts;
 
 /// `GET /v1/job/ID`. The serialized job is cached until it changes.
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
     // This is the most frequent read, so the watch key is built only for a blocking query.
-    let is_blocking = req.index()? > 0;
+    let is_blocking = req.min_index()? > 0;
     let keys: Vec<_> =
         is_blocking.then(|| WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))).into_iter().collect();
     let (meta, found) = blocking::query(app, &req, &keys, |state| {
@@ -30,19 +30,19 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     .await?;
     let job = found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?;
     if req.flag("pretty")? {
-        return response::read_bytes(&meta, response::bytes(&req, &*job)?);
+        return response::for_read_bytes(&meta, response::serialize_for_request(&req, &*job)?);
     }
     let key = format!("job {namespace:?} {id}");
-    let body = app.cache.get(&key, meta.index, || {
+    let body = app.cache.get_or_build(&key, meta.index, || {
         let bytes = serde_json::to_vec(&*job).map_err(ApiError::internal)?;
-        Ok::<_, ApiError>(CachedBody { bytes: bytes.into(), next: None })
+        Ok::<_, ApiError>(CachedBody { bytes: bytes.into(), next_token: None })
     })?;
-    response::read_bytes(&meta, body.bytes)
+    response::for_read_bytes(&meta, body.bytes)
 }
 
 /// `GET /v1/job/ID/summary`.
 pub async fn summary(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let namespace = req.namespace();
     let (meta, found) =
         blocking::query(app, &req, &[WatchKey::Summary(JobKey::new(&namespace, &Text::from(id)))], |state| {
@@ -52,7 +52,7 @@ pub async fn summary(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             })
         })
         .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/scale`: each group's allocation counts and scaling events.
@@ -72,31 +72,33 @@ pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index, nomadd_server::jobs::scale_status(state, &namespace, id)))
     })
     .await?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/allocations`; `all=true` shows those of an earlier job of the same name, too.
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
-    let (namespace, all, parts) = (req.namespace(), req.flag("all")?, parts(&req)?);
+    req.require_get()?;
+    let (namespace, all, parts) = (req.namespace(), req.flag("all")?, requested_parts(&req)?);
     let (meta, page) =
         blocking::query(app, &req, &[WatchKey::JobAllocations(JobKey::new(&namespace, &Text::from(id)))], |state| {
-            let created = state.job(&namespace, id).map(|job| job.create_index);
+            let create_index = state.job(&namespace, id).map(|job| job.create_index);
             let page: Vec<_> = state
                 .allocations_by_job(&namespace, id)
-                .filter(|allocation| all || created.is_none_or(|created| allocation.job_create_index == created))
+                .filter(|allocation| {
+                    all || create_index.is_none_or(|create_index| allocation.job_create_index == create_index)
+                })
                 .map(|allocation| view::allocation_stub(state, allocation, parts))
                 .collect();
             let index = page.iter().map(|allocation| allocation.modify_index).max();
             Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
         })
         .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 /// `GET /v1/job/ID/evaluations`: the newest first.
 pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let namespace = req.namespace();
     let (meta, page) =
         blocking::query(app, &req, &[WatchKey::JobEvaluations(JobKey::new(&namespace, &Text::from(id)))], |state| {
@@ -107,19 +109,21 @@ pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             Ok((index.unwrap_or_else(|| state.table_index(Table::Evaluations)), page))
         })
         .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 /// `GET /v1/job/ID/deployments`.
 pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let (namespace, all) = (req.namespace(), req.flag("all")?);
     let (meta, page) =
         blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
-            let created = state.job(&namespace, id).map(|job| job.create_index);
+            let create_index = state.job(&namespace, id).map(|job| job.create_index);
             let mut page: Vec<Deployment> = state
                 .deployments_by_job(&namespace, id)
-                .filter(|deployment| all || created.is_none_or(|created| deployment.job_create_index == created))
+                .filter(|deployment| {
+                    all || create_index.is_none_or(|create_index| deployment.job_create_index == create_index)
+                })
                 .map(|deployment| Deployment::clone(deployment))
                 .collect();
             page.sort_by_key(|deployment| std::cmp::Reverse(deployment.create_index));
@@ -127,12 +131,12 @@ pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             Ok((index.unwrap_or_else(|| state.table_index(Table::Deployments)), page))
         })
         .await?;
-    response::read(&req, &meta, &page)
+    response::for_read(&req, &meta, &page)
 }
 
 /// `GET /v1/job/ID/deployment`: the latest, or `null`.
 pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let namespace = req.namespace();
     let (meta, found) =
         blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
@@ -142,12 +146,12 @@ pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             })
         })
         .await?;
-    response::read(&req, &meta, &found.as_deref())
+    response::for_read(&req, &meta, &found.as_deref())
 }
 
 /// `GET /v1/job/ID/versions`, with diffs if requested.
 pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let namespace = req.namespace();
     let diffs = req.flag("diffs")?;
     let diff_version: Option<u64> = req.number("diff_version")?;
@@ -185,12 +189,12 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     } else {
         Vec::new()
     };
-    response::read_with_meta(&req, &meta, &JobVersionsResponse { diffs: differences, versions: found })
+    response::for_read_with_meta(&req, &meta, &JobVersionsResponse { diffs: differences, versions: found })
 }
 
 /// `GET /v1/job/ID/submission`.
 pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let namespace = req.namespace();
     let version: Option<u64> = req.number("version")?;
     let (meta, found) =
@@ -204,14 +208,14 @@ pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             Ok((state.table_index(Table::Jobs), found))
         })
         .await?;
-    let (found, version, modified) =
+    let (found, version, modify_index) =
         found.ok_or_else(|| ApiError::not_found("job source not found").with_meta(&meta))?;
     let mut value = serde_json::to_value(&*found).map_err(ApiError::internal)?;
     value["JobID"] = id.into();
-    value["JobModifyIndex"] = modified.into();
+    value["JobModifyIndex"] = modify_index.into();
     value["Namespace"] = namespace.as_str().into();
     value["Version"] = version.into();
-    response::read(&req, &meta, &value)
+    response::for_read(&req, &meta, &value)
 }
 
 /// `GET /v1/job/ID/actions`.
@@ -227,13 +231,13 @@ pub async fn actions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             task_name: task.name.clone(),
         })
     });
-    response::read(&req, &meta, &actions.collect::<Vec<_>>())
+    response::for_read(&req, &meta, &actions.collect::<Vec<_>>())
 }
 
 /// `GET /v1/job/ID/dependencies` (not in Nomad): the state of each `depends_on` block.
 pub async fn dependencies(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let (meta, state, job) = find(app, &req, id, &[Table::Jobs, Table::Allocations]).await?;
-    response::read(&req, &meta, &nomadd_scheduler::dependencies(&state, &job))
+    response::for_read(&req, &meta, &nomadd_scheduler::dependencies(&state, &job))
 }
 
 async fn find(
@@ -242,8 +246,8 @@ async fn find(
     id: &str,
     tables: &'static [Table],
 ) -> Result<(Meta, Arc<State>, Arc<Job>), ApiError> {
-    req.must_get()?;
-    let (meta, state) = blocking::changed(app, req, tables).await?;
+    req.require_get()?;
+    let (meta, state) = blocking::wait_for_change(app, req, tables).await?;
     let job = state
         .job(&req.namespace(), id)
         .cloned()
@@ -252,8 +256,8 @@ async fn find(
 }
 
 /// `GET /v1/why/job/ID` (not in Nomad): explains why a job is not placed or not running, and what would help.
-pub async fn why(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_get()?;
+pub async fn explain(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+    req.require_get()?;
     let namespace = req.namespace();
     let state = app.server()?.state();
     let Some(job) = state.job(&namespace, id) else { return Err(ApiError::not_found("job not found")) };

@@ -29,41 +29,41 @@ const TABLES: &[Table] = &[Table::Jobs, Table::Allocations, Table::Deployments];
 /// `/v1/jobs/statuses`.
 pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
     if !req.is_get() && !req.is_put() {
-        return Err(ApiError::method());
+        return Err(ApiError::method_not_allowed());
     }
     let request: JobStatusesRequest = if req.is_put() { req.json_or_default().await? } else { Default::default() };
-    let key = blocking::key(&format!("statuses {request:?}"), req.access.cache_key, &req.parameters);
+    let key = blocking::cache_key(&format!("statuses {request:?}"), req.authorization.cache_key, &req.parameters);
     let selector = Selector::from_request(&req, request)?;
     let pretty = req.flag("pretty")?;
     let (cache, page_key) = (Arc::clone(&app.cache), key.clone());
-    let (mut meta, state, page) = blocking::long_query(app, &req, TABLES, move |state| {
+    let (mut meta, state, page) = blocking::scan_query(app, &req, TABLES, move |state| {
         let index = blocking::max_index(state, TABLES);
-        let page = cache.statuses.get(&page_key, index, |previous| selector.compute_page(state, previous))?;
+        let page = cache.statuses.get_or_build(&page_key, index, |previous| selector.compute_page(state, previous))?;
         Ok((page.index, page))
     })
     .await?;
-    if page.allocations > STREAMING_THRESHOLD {
-        meta.next_token = page.next;
+    if page.allocation_count > STREAMING_THRESHOLD {
+        meta.next_token = page.next_token;
         let format = Format::from_pretty(pretty);
         let body = list_stream::body(&app.runtime.tasks, state, page.jobs, format, move |state, key| {
-            Some(format.entry(&view::job_status(state, state.job(&key.namespace, &key.id)?)))
+            Some(format.serialize_entry(&view::job_status(state, state.job(&key.namespace, &key.id)?)))
         });
-        return response::read_bytes(&meta, body);
+        return response::for_read_bytes(&meta, body);
     }
     let cache = Arc::clone(&app.cache);
     let cached = app.cache.scan_pool.run(move || {
-        cache.get(&key, blocking::max_index(&state, TABLES), || {
+        cache.get_or_build(&key, blocking::max_index(&state, TABLES), || {
             let jobs = page.jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id));
             let statuses: Vec<Value> = jobs.map(|job| view::job_status(&state, job)).collect();
             Ok::<_, ApiError>(CachedBody {
-                bytes: response::text(&statuses, pretty).map_err(ApiError::internal)?.into(),
-                next: page.next.clone(),
+                bytes: response::serialize(&statuses, pretty).map_err(ApiError::internal)?.into(),
+                next_token: page.next_token.clone(),
             })
         })
     });
     let cached = cached.await.map_err(ApiError::internal)??;
-    meta.next_token = cached.next;
-    response::read_bytes(&meta, cached.bytes)
+    meta.next_token = cached.next_token;
+    response::for_read_bytes(&meta, cached.bytes)
 }
 
 /// The parameters that select jobs.
@@ -78,14 +78,14 @@ struct Selector {
 pub struct Page {
     jobs: Arc<Vec<JobKey>>,
     /// The token of the next page.
-    next: Option<String>,
+    next_token: Option<String>,
     /// The index of the jobs table when the jobs were selected.
     selected_at: u64,
     /// The index at which this set of jobs was first seen, or one of their allocations was first seen to be deleted.
     /// Deleted objects have no index of their own.
     membership_index: u64,
     /// How many allocations they have.
-    allocations: usize,
+    allocation_count: usize,
     /// The highest index of everything on the page.
     index: u64,
 }
@@ -105,26 +105,26 @@ impl Selector {
     /// Computes the page for a state. `previous` is the same page for another state.
     fn compute_page(&self, state: &State, previous: Option<&Page>) -> Result<Page, ApiError> {
         let selected_at = state.table_index(Table::Jobs);
-        let (jobs, next, membership_index) = match previous {
+        let (jobs, next_token, membership_index) = match previous {
             Some(previous) if previous.selected_at == selected_at => {
-                (Arc::clone(&previous.jobs), previous.next.clone(), previous.membership_index)
+                (Arc::clone(&previous.jobs), previous.next_token.clone(), previous.membership_index)
             }
             _ => {
-                let (jobs, next) = self.select(state)?;
+                let (jobs, next_token) = self.select(state)?;
                 let unchanged = previous.filter(|previous| *previous.jobs == jobs);
                 // The other state may be a newer one.
                 let membership_index =
                     unchanged.map_or(selected_at, |previous| previous.membership_index.min(selected_at));
-                (Arc::new(jobs), next, membership_index)
+                (Arc::new(jobs), next_token, membership_index)
             }
         };
-        let allocations = jobs.iter().map(|key| state.allocations_by_job(&key.namespace, &key.id).count()).sum();
+        let allocation_count = jobs.iter().map(|key| state.allocations_by_job(&key.namespace, &key.id).count()).sum();
         let membership_index = match previous {
-            Some(previous) if previous.allocations > allocations => state.table_index(Table::Allocations),
+            Some(previous) if previous.allocation_count > allocation_count => state.table_index(Table::Allocations),
             _ => membership_index,
         };
-        let index = jobs.iter().map(|key| changed_at(state, key)).fold(membership_index, u64::max);
-        Ok(Page { jobs, next, selected_at, membership_index, allocations, index })
+        let index = jobs.iter().map(|key| last_modify_index(state, key)).fold(membership_index, u64::max);
+        Ok(Page { jobs, next_token, selected_at, membership_index, allocation_count, index })
     }
 
     /// Returns the jobs of the page, and the token of the next one.
@@ -133,7 +133,7 @@ impl Selector {
         let mut found: Vec<&Arc<Job>> = if request.jobs.is_empty() {
             state.jobs().filter(|job| scope.includes(&job.namespace)).collect()
         } else {
-            request.jobs.iter().filter_map(|wanted| state.job(&wanted.namespace, &wanted.id)).collect()
+            request.jobs.iter().filter_map(|requested| state.job(&requested.namespace, &requested.id)).collect()
         };
         found.retain(|job| (request.include_children || job.parent_id.is_empty()) && scope.may_read(&job.namespace));
         found.sort_unstable_by(|a, b| sort_key(a).cmp(&sort_key(b)));
@@ -146,7 +146,7 @@ impl Selector {
                 let mut parts = token.splitn(3, '.');
                 Some((parts.next()?.parse().ok()?, Text::from(parts.next()?), Text::from(parts.next()?)))
             },
-            |paging, job| paging.passes(&***job, Job::FIELDS),
+            |paging, job| paging.matches_filter(&***job, Job::FIELDS),
             |job| JobKey::new(&job.namespace, &job.id),
         )
     }
@@ -158,7 +158,7 @@ fn sort_key(job: &Job) -> (u64, &str, &str) {
 }
 
 /// The highest index of the data shown for a job.
-fn changed_at(state: &State, key: &JobKey) -> u64 {
+fn last_modify_index(state: &State, key: &JobKey) -> u64 {
     let job = state.job(&key.namespace, &key.id).map(|job| job.modify_index);
     let deployment = state.latest_deployment(&key.namespace, &key.id).map(|deployment| deployment.modify_index);
     let allocations = state.allocations_by_job(&key.namespace, &key.id).map(|allocation| allocation.modify_index);
@@ -190,7 +190,7 @@ mod tests {
             body: Mutex::new(Body::empty()),
             upgrade: None,
             park_handle: None,
-            access: crate::authorize::UNRESTRICTED.clone(),
+            authorization: crate::authorize::UNRESTRICTED.clone(),
             rule: crate::route::Access::Management,
         };
         Selector::from_request(&req, JobStatusesRequest::default()).unwrap()
@@ -239,10 +239,10 @@ mod tests {
         let first = selector.compute_page(&state, None).unwrap();
         assert_eq!((first.jobs.len(), first.index), (1, 2));
         register_job(&mut state, 3, "other");
-        let after_another = selector.compute_page(&state, Some(&first)).unwrap();
-        assert_eq!(after_another.index, 2);
+        let after_unrelated_change = selector.compute_page(&state, Some(&first)).unwrap();
+        assert_eq!(after_unrelated_change.index, 2);
         place_one(&mut state, 4);
-        let placed = selector.compute_page(&state, Some(&after_another)).unwrap();
+        let placed = selector.compute_page(&state, Some(&after_unrelated_change)).unwrap();
         assert_eq!(placed.index, 4);
         let (desired_status, client_status) = (DesiredStatus::Stop, Some(ClientStatus::Lost));
         let lost = AllocationStop { id: ALLOCATION, desired_status, client_status, ..AllocationStop::default() };
@@ -250,25 +250,25 @@ mod tests {
         let collect = EvaluationDelete { allocations: vec![ALLOCATION], ..EvaluationDelete::default() };
         state.apply(6, Time(1), Command::EvaluationDelete(collect));
         let collected = selector.compute_page(&state, Some(&placed)).unwrap();
-        assert_eq!((collected.allocations, collected.index), (0, 6));
+        assert_eq!((collected.allocation_count, collected.index), (0, 6));
         purge(&mut state, 7, "web");
-        let gone = selector.compute_page(&state, Some(&collected)).unwrap();
-        assert_eq!((gone.jobs.len(), gone.index), (0, 7));
+        let purged = selector.compute_page(&state, Some(&collected)).unwrap();
+        assert_eq!((purged.jobs.len(), purged.index), (0, 7));
     }
 
     #[test]
-    fn a_job_that_comes_or_goes_shifts_the_page() {
+    fn purging_a_job_shifts_the_page() {
         let (mut state, selector) = (state(&["a", "b", "c"]), selector("per_page=2"));
         let ids = |page: &Page| page.jobs.iter().map(|key| key.id.as_str()).collect::<Vec<_>>().join(" ");
         let first = selector.compute_page(&state, None).unwrap();
-        assert_eq!((ids(&first).as_str(), first.next.as_deref()), ("c b", Some("2.default.a")));
+        assert_eq!((ids(&first).as_str(), first.next_token.as_deref()), ("c b", Some("2.default.a")));
         purge(&mut state, 9, "c");
         let shifted = selector.compute_page(&state, Some(&first)).unwrap();
         assert_eq!((ids(&shifted).as_str(), shifted.index), ("b a", 9));
     }
 
     #[test]
-    fn an_older_state_has_no_index_of_a_newer_one() {
+    fn an_older_state_never_reports_a_newer_index() {
         let (older, selector) = (state(&["web"]), selector("filter=ID+%3D%3D+web"));
         let mut newer = older.clone();
         register_job(&mut newer, 3, "other");

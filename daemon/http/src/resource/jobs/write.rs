@@ -17,14 +17,14 @@ use crate::request::{ApiRequest, decode};
 use crate::response::{self, ApiResult};
 
 /// `/v1/job/ID`: read, register, stop.
-pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if req.method == Method::DELETE {
         return stop(app, req, id).await;
     }
     if req.is_put() {
         return super::register(app, req, Some(id)).await;
     }
-    req.must_get()?;
+    req.require_get()?;
     super::read::read(app, req, id).await
 }
 
@@ -37,18 +37,18 @@ async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         eval_priority: req.number("eval_priority")?.unwrap_or(0),
     };
     if options.purge {
-        req.access.require(&namespace, &[Capability::PurgeJob])?;
+        req.authorization.require(&namespace, &[Capability::PurgeJob])?;
     }
     let (index, result) = jobs::deregister(app.server()?, &caller, &namespace, id, options).await?;
     let mut value = serde_json::to_value(result).map_err(ApiError::internal)?;
     value["VolumeEvalID"] = Value::from("");
     value["VolumeEvalIndex"] = Value::from(0);
-    response::written_with_meta(&req, index, &value)
+    response::for_write_with_meta(&req, index, &value)
 }
 
 /// `PUT /v1/job/ID/plan`.
 pub async fn plan(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let caller = app.caller(&req)?;
     let body = req.bytes().await?;
     let mut request: JobPlanRequest = decode(&body)?;
@@ -64,21 +64,21 @@ pub async fn plan(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
         return Err(ApiError::bad_request("Job ID does not match"));
     }
     super::set_namespace(&req, &request.namespace, job);
-    req.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::PlanJob])?;
+    req.authorization.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::PlanJob])?;
     let (index, result) = jobs::plan(app.server()?, &caller, request).await?;
-    response::written_with_index(&req, index, &result)
+    response::for_write_with_index(&req, index, &result)
 }
 
 /// `PUT /v1/job/ID/evaluate`.
 pub async fn evaluate(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let caller = app.caller(&req)?;
     let request: JobEvaluateRequest = req.json_or_default().await?;
     if !request.job_id.is_empty() && request.job_id != id {
         return Err(ApiError::bad_request("JobID not same as job name"));
     }
     let (index, result) = jobs::evaluate(app.server()?, &caller, &req.namespace(), id, request.eval_options).await?;
-    response::written_with_meta(&req, index, &result)
+    response::for_write_with_meta(&req, index, &result)
 }
 
 /// `/v1/job/ID/scale`: reads the scale status, or scales a group.
@@ -86,16 +86,16 @@ pub async fn scale(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     if req.is_get() {
         return super::read::scale_status(app, req, id).await;
     }
-    req.must_put()?;
+    req.require_put()?;
     let (caller, namespace) = (app.caller(&req)?, req.namespace());
     let request: ScalingRequest = req.json().await?;
     let (index, result) = jobs::scale(app.server()?, &caller, &namespace, id, request).await?;
-    response::written_with_meta(&req, index, &result)
+    response::for_write_with_meta(&req, index, &result)
 }
 
 /// `PUT /v1/job/ID/revert`.
 pub async fn revert(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let caller = app.caller(&req)?;
     let mut request: JobRevertRequest = req.json().await?;
     if request.job_id.is_empty() {
@@ -105,26 +105,26 @@ pub async fn revert(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
         return Err(ApiError::bad_request("Job ID does not match"));
     }
     request.namespace = req.namespace_for(Some(&request.namespace));
-    req.access.require(&request.namespace, &[Capability::RevertJob])?;
-    if let Some(earlier) = app.server()?.state().job_version(&request.namespace, id, request.job_version) {
-        authorize_job(&req.access, &spec::Job::from(&**earlier), &[Capability::RevertJob])?;
+    req.authorization.require(&request.namespace, &[Capability::RevertJob])?;
+    if let Some(target_version) = app.server()?.state().job_version(&request.namespace, id, request.job_version) {
+        authorize_job(&req.authorization, &spec::Job::from(&**target_version), &[Capability::RevertJob])?;
     }
     let (index, result) = jobs::revert(app.server()?, &caller, request).await?;
-    response::written_with_meta(&req, index, &result)
+    response::for_write_with_meta(&req, index, &result)
 }
 
 /// `PUT /v1/job/ID/stable`.
-pub async fn stable(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+pub async fn set_stable(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
+    req.require_put()?;
     let caller = app.caller(&req)?;
     let mut request: JobStabilityRequest = req.json().await?;
     if request.job_id != id {
         return Err(ApiError::bad_request("Job ID does not match"));
     }
     request.namespace = req.namespace_for(Some(&request.namespace));
-    req.access.require(&request.namespace, &[Capability::StableJob])?;
+    req.authorization.require(&request.namespace, &[Capability::StableJob])?;
     let index = jobs::set_stable(app.server()?, &caller, request).await?;
-    response::written(&req, index, &json!({ "Index": index }))
+    response::for_write(&req, index, &json!({ "Index": index }))
 }
 
 /// `PUT` and `DELETE /v1/job/ID/versions/TAG/tag`.
@@ -133,42 +133,43 @@ pub async fn tag_version(app: &App, mut req: ApiRequest, id: &str, tag: &str) ->
     let server = app.server()?;
     if req.method == Method::DELETE {
         let index = jobs::untag_version(server, &caller, &namespace, id, tag).await?;
-        return response::written_with_meta(&req, index, &json!({}));
+        return response::for_write_with_meta(&req, index, &json!({}));
     }
-    req.must_put()?;
+    req.require_put()?;
     let request: TagVersionRequest = req.json().await?;
     let version = (!request.latest).then_some(request.version);
     let (index, tagged) =
         jobs::tag_version(server, &caller, &namespace, id, version, tag, &request.description).await?;
-    response::written_with_meta(&req, index, &tagged)
+    response::for_write_with_meta(&req, index, &tagged)
 }
 
 /// `PUT /v1/job/ID/dispatch`.
 pub async fn dispatch(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let request: JobDispatchRequest = req.json_or_default().await?;
     if !request.job_id.is_empty() && request.job_id != id {
         return Err(ApiError::bad_request("Job ID does not match"));
     }
-    launch(app, &req, JobDispatchRequest { job_id: id.to_owned(), ..request }).await
+    dispatch_job(app, &req, JobDispatchRequest { job_id: id.to_owned(), ..request }).await
 }
 
 /// `PUT /v1/job/ID/dispatch/payload`: the body is the payload.
 pub async fn dispatch_payload(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let payload = Bytes(req.bytes().await?.to_vec());
-    launch(app, &req, JobDispatchRequest { job_id: id.to_owned(), payload, ..JobDispatchRequest::default() }).await
+    dispatch_job(app, &req, JobDispatchRequest { job_id: id.to_owned(), payload, ..JobDispatchRequest::default() })
+        .await
 }
 
-async fn launch(app: &App, req: &ApiRequest, request: JobDispatchRequest) -> ApiResult {
+async fn dispatch_job(app: &App, req: &ApiRequest, request: JobDispatchRequest) -> ApiResult {
     let (caller, token) = (app.caller(req)?, req.text("idempotency_token"));
     let (index, result) = jobs::dispatch(app.server()?, &caller, &req.namespace(), request, token).await?;
-    response::written_with_index(req, index, &result)
+    response::for_write_with_index(req, index, &result)
 }
 
 /// `PUT /v1/job/ID/periodic/force`.
 pub async fn periodic_force(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let (index, eval_id) = jobs::force_periodic(app.server()?, &app.caller(&req)?, &req.namespace(), id).await?;
-    response::written(&req, index, &json!({ "EvalID": eval_id, "EvalCreateIndex": index, "Index": index }))
+    response::for_write(&req, index, &json!({ "EvalID": eval_id, "EvalCreateIndex": index, "Index": index }))
 }

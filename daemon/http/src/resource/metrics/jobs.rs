@@ -13,7 +13,7 @@ use crate::app::{Gauge, Labels};
 const MAX_GROUPS: usize = 10_000;
 
 /// Samples the job gauges from the state.
-pub(super) fn read(state: &State) -> Vec<Gauge> {
+pub(super) fn sample(state: &State) -> Vec<Gauge> {
     let mut jobs: BTreeMap<JobStatus, u32> = BTreeMap::new();
     let (mut live, mut dead) = (0_usize, 0_usize);
     for job in state.jobs() {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn each_group_of_a_job_is_counted_by_itself() {
+    fn each_task_group_gets_its_own_gauges() {
         let counts = TaskGroupSummary { running: 3, queued: 1, ..TaskGroupSummary::default() };
         let summary = JobSummary {
             job_id: "etl/dispatch-17".into(),

@@ -15,7 +15,7 @@ use crate::app::{App, Gauge, Labels};
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Samples the node gauges that the configuration enables.
-pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
+pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
     let node = client.node();
     let labels = node_labels(&node);
     let mut samples = Vec::new();
@@ -25,7 +25,7 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
     let deadline = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
     let mut sum = Footprint::default();
-    for assigned in client.assigned() {
+    for assigned in client.assignments() {
         let allocation = &assigned.allocation;
         let Ok(status) = client.allocation_status(allocation.id) else { continue };
         match status {
@@ -38,7 +38,7 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
             continue;
         }
         let resources = &allocation.allocated_resources;
-        let footprint = Footprint::of(resources);
+        let footprint = Footprint::from_resources(resources);
         sum.cpu_shares += footprint.cpu_shares;
         sum.memory_mb += footprint.memory_mb;
         sum.memory_max_mb += footprint.memory_max_mb;
@@ -68,7 +68,7 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
             ("nomad.client.allocations.terminal", terminal.into()),
         ],
     ));
-    samples.extend(resource_gauges(&Capacity::of(&node), &sum, &labels));
+    samples.extend(resource_gauges(&Capacity::from_node(&node), &sum, &labels));
     samples
 }
 
@@ -184,8 +184,9 @@ fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>
             ("Max Usage", "nomad.client.allocs.memory.max_usage", memory.max_usage),
             ("Kernel Usage", "nomad.client.allocs.memory.kernel_usage", memory.kernel_usage),
         ];
-        let measured =
-            measures.into_iter().filter(|(measure, ..)| memory.measured.iter().any(|known| known == measure));
+        let measured = measures
+            .into_iter()
+            .filter(|(measure, ..)| memory.measured.iter().any(|measured_name| measured_name == measure));
         samples.extend(measured.flat_map(|(_, name, bytes)| gauges(labels, [(name, bytes as f64)])));
     }
     samples
@@ -223,8 +224,8 @@ mod tests {
         );
         assert_eq!(only_gauge(&samples, "nomad.client.host.cpu.idle"), Some((75.0, "cpu0")));
         assert_eq!(only_gauge(&samples, "nomad.client.host.disk.size"), Some((7.0, "/dev/vda")));
-        let first = [("datacenter", Text::from("dc1")), ("node_class", Text::from("none"))];
-        assert!(samples.iter().all(|gauge| gauge.labels.starts_with(&first)));
+        let label_prefix = [("datacenter", Text::from("dc1")), ("node_class", Text::from("none"))];
+        assert!(samples.iter().all(|gauge| gauge.labels.starts_with(&label_prefix)));
     }
 
     #[test]

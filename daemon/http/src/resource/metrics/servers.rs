@@ -7,7 +7,7 @@ use crate::app::{Gauge, Labels};
 use crate::resource::operator::cluster_health;
 
 /// The autopilot gauges.
-pub(super) fn read(servers: &[ServerHealth]) -> [Gauge; 2] {
+pub(super) fn sample(servers: &[ServerHealth]) -> [Gauge; 2] {
     let (healthy, tolerance) = cluster_health(servers);
     gauges(
         &Labels::default(),
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_healthy_when_all_its_servers_are_and_some_may_fail() {
+    fn reports_cluster_health_and_failure_tolerance() {
         let server = |healthy| ServerHealth {
             id: String::new(),
             server: Default::default(),
@@ -37,7 +37,7 @@ mod tests {
         };
         let reported = |healthy: &[bool]| {
             let servers: Vec<_> = healthy.iter().map(|healthy| server(*healthy)).collect();
-            read(&servers).map(|gauge| gauge.value)
+            sample(&servers).map(|gauge| gauge.value)
         };
         assert_eq!(reported(&[true]), [1.0, 0.0]);
         assert_eq!(reported(&[true, true, true]), [1.0, 1.0]);

@@ -14,10 +14,10 @@ use sha2::{Digest as _, Sha256};
 
 use crate::app::App;
 use crate::error::ApiError;
-use crate::request::{ApiRequest, MAX_SNAPSHOT};
+use crate::request::{ApiRequest, MAX_SNAPSHOT_BYTES};
 
 /// How much is read at a time, in bytes.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes an archive and computes its digest. Clones write to the same file.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub fn stream(mut file: File) -> Result<Body, ApiError> {
     let chunks = futures_util::stream::unfold(Some(file), |file| async move {
         let mut file = file?;
         let read = tokio::task::spawn_blocking(move || {
-            let mut bytes = vec![0; CHUNK];
+            let mut bytes = vec![0; CHUNK_BYTES];
             let count = file.read(&mut bytes)?;
             bytes.truncate(count);
             Ok::<_, std::io::Error>((file, bytes))
@@ -86,8 +86,8 @@ pub async fn receive(app: &App, req: &mut ApiRequest) -> Result<File, ApiError> 
         let frame = frame.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
-        if length > MAX_SNAPSHOT {
-            return Err(ApiError::bad_request(format!("the snapshot has more than {MAX_SNAPSHOT} bytes")));
+        if length > MAX_SNAPSHOT_BYTES {
+            return Err(ApiError::bad_request(format!("the snapshot has more than {MAX_SNAPSHOT_BYTES} bytes")));
         }
         let mut sink = writer.clone();
         let written = app.runtime.pool.run(move || sink.write_all(&data));

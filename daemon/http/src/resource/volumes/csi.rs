@@ -6,12 +6,12 @@ use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolume, CSIVolumeListStub, CSIV
 use nomadd_server::volumes::{csi, snapshots as snapshot_endpoint};
 use nomadd_state::Table;
 
-use super::{force, is_listed, must_delete, passes, require_plugin};
+use super::{force, is_listed, matches_parameter, require_delete, require_plugin};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::done;
+use crate::resource::namespaces::index_response;
 use crate::response::{self, ApiResult};
 use crate::{blocking, ids};
 
@@ -22,22 +22,22 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "csi-volumes", TABLES, |state| {
         let (plugins, node) = (state.csi_plugins(), req.text("node_id"));
-        let listed = state.csi_volumes().filter(|stored| {
+        let matching = state.csi_volumes().filter(|stored| {
             is_listed(&req, &stored.volume.namespace, &stored.volume.id)
-                && passes(&req, "plugin_id", &stored.volume.plugin_id)
+                && matches_parameter(&req, "plugin_id", &stored.volume.plugin_id)
                 && (node.is_empty() || stored.claims.iter().any(|claim| claim.node_id.to_string() == node))
         });
-        let stubs: Vec<_> = listed.map(|stored| state.csi_volume_stub(stored, &plugins)).collect();
+        let stubs: Vec<_> = matching.map(|stored| state.csi_volume_stub(stored, &plugins)).collect();
         let page = paging.page(
             stubs.iter(),
             |stub| (stub.namespace.as_str().into(), stub.id.as_str().into()),
             |stub| format!("{}.{}", stub.namespace, stub.id),
-            crate::resource::namespaced_token,
+            crate::resource::parse_namespaced_token,
             |paging, stub| {
                 // Nomad filters on the whole volume. That is only built for a field that the stub lacks.
-                paging.passes(*stub, CSIVolumeListStub::FIELDS).or_else(|_| {
+                paging.matches_filter(*stub, CSIVolumeListStub::FIELDS).or_else(|_| {
                     let volume = csi::read(app.server()?, state, &stub.namespace, &stub.id)?;
-                    volume.map_or(Ok(false), |volume| paging.passes(&volume, CSIVolume::FIELDS))
+                    volume.map_or(Ok(false), |volume| paging.matches_filter(&volume, CSIVolume::FIELDS))
                 })
             },
             |stub| *stub,
@@ -48,18 +48,18 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// `/v1/volume/csi/ID`: read, register, deregister.
-pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if req.is_put() {
         return register(app, req).await;
     }
     let (server, namespace) = (app.server()?, req.namespace());
     if req.method == Method::DELETE {
-        return Ok(done(csi::deregister(server, &app.caller(&req)?, &namespace, id, force(&req)?).await?));
+        return Ok(index_response(csi::deregister(server, &app.caller(&req)?, &namespace, id, force(&req)?).await?));
     }
-    req.must_get()?;
-    let (meta, state) = blocking::changed(app, &req, TABLES).await?;
+    req.require_get()?;
+    let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
     let found = csi::read(server, &state, &namespace, id)?;
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
 }
 
 pub(super) async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
@@ -70,43 +70,44 @@ pub(super) async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
     let stored =
         volumes.iter().filter_map(|volume| csi::read(server, &state, &volume.namespace, &volume.id).transpose());
     let volumes = stored.collect::<Result<_, _>>()?;
-    response::written_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
+    response::for_write_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
 }
 
 /// `PUT /v1/volume/csi/ID/create`.
 pub async fn create(app: &App, mut req: ApiRequest, _id: &str) -> ApiResult {
-    req.must_put()?;
+    req.require_put()?;
     let volumes = read_volumes_body(&mut req).await?;
     let (index, volumes) = csi::create(app.server()?, &app.caller(&req)?, volumes).await?;
-    response::written_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
+    response::for_write_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
 }
 
 /// `DELETE /v1/volume/csi/ID/delete`: deletes the data too.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    must_delete(&req)?;
+    require_delete(&req)?;
     require_plugin(&req)?;
-    Ok(done(csi::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, secrets(&req)?).await?))
+    Ok(index_response(csi::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, secrets(&req)?).await?))
 }
 
 /// `DELETE /v1/volume/csi/ID/detach?node=ID`.
 pub async fn detach(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    must_delete(&req)?;
+    require_delete(&req)?;
     require_plugin(&req)?;
     let node: NodeId = match req.text("node") {
         "" => return Err(ApiError::bad_request("detach requires node ID")),
         node => ids::parse(node, "node")?,
     };
-    Ok(done(csi::detach(app.server()?, &app.caller(&req)?, &req.namespace(), id, node, force(&req)?).await?))
+    Ok(index_response(csi::detach(app.server()?, &app.caller(&req)?, &req.namespace(), id, node, force(&req)?).await?))
 }
 
 /// `GET /v1/volumes/external?plugin_id=ID`: the volumes that the storage provider has.
-pub async fn external(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+pub async fn list_external(app: &App, req: ApiRequest) -> ApiResult {
+    req.require_get()?;
     require_plugin(&req)?;
-    let (plugin, per_page, next) =
+    let (plugin, per_page, next_token) =
         (req.text("plugin_id"), req.number("per_page")?.unwrap_or(0), req.text("next_token"));
-    let listed = snapshot_endpoint::list_external(app.server()?, &app.caller(&req)?, plugin, per_page, next).await?;
-    read_from_plugin(app, &req, &listed)
+    let volumes =
+        snapshot_endpoint::list_external(app.server()?, &app.caller(&req)?, plugin, per_page, next_token).await?;
+    plugin_response(app, &req, &volumes)
 }
 
 /// `/v1/volumes/snapshot`: list, create, delete.
@@ -119,25 +120,26 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
             snapshot.secrets.extend(secrets.0.clone());
         }
         let created = snapshot_endpoint::create(server, &caller, &req.namespace(), snapshots).await?;
-        return response::written_with_meta(&req, server.state().index(), &created);
+        return response::for_write_with_meta(&req, server.state().index(), &created);
     }
     let plugin = req.text("plugin_id");
     if req.method == Method::DELETE {
         let (id, plugin_id) = (req.text("snapshot_id").to_owned(), plugin.to_owned());
         snapshot_endpoint::delete(server, &caller, CSISnapshot { id, plugin_id, secrets, ..Default::default() })
             .await?;
-        return Ok(done(server.state().index()));
+        return Ok(index_response(server.state().index()));
     }
-    req.must_get()?;
+    req.require_get()?;
     let per_page = req.number("per_page")?.unwrap_or(0);
-    let listed = snapshot_endpoint::list(server, &caller, plugin, secrets, per_page, req.text("next_token")).await?;
-    read_from_plugin(app, &req, &listed)
+    let snapshot_list =
+        snapshot_endpoint::list(server, &caller, plugin, secrets, per_page, req.text("next_token")).await?;
+    plugin_response(app, &req, &snapshot_list)
 }
 
 /// Nomad's clients expect the headers of a read even where the state is not the source.
-fn read_from_plugin(app: &App, req: &ApiRequest, body: &impl serde::Serialize) -> ApiResult {
+fn plugin_response(app: &App, req: &ApiRequest, body: &impl serde::Serialize) -> ApiResult {
     let server = app.server()?;
-    response::read(req, &response::Meta::new(server, req, server.state().index()), body)
+    response::for_read(req, &response::Meta::new(server, req, server.state().index()), body)
 }
 
 /// The volumes of a request, each with its namespace and with the secrets of the header.
@@ -152,7 +154,7 @@ async fn read_volumes_body(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiEr
         if volume.namespace.is_empty() {
             volume.namespace = req.namespace().to_string();
         }
-        req.access.require(&volume.namespace, &[Capability::CsiWriteVolume])?;
+        req.authorization.require(&volume.namespace, &[Capability::CsiWriteVolume])?;
         volume.secrets.extend(secrets.0.clone());
     }
     Ok(volumes)

@@ -7,13 +7,13 @@ use nomadd_server::volumes::host;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{force, is_listed, must_delete, passes};
+use super::{force, is_listed, matches_parameter, require_delete};
 use crate::app::App;
 use crate::blocking;
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaced_token;
+use crate::resource::parse_namespaced_token;
 use crate::response::{self, ApiResult};
 use crate::route::AnyOf;
 
@@ -23,18 +23,19 @@ const TABLES: &[Table] = &[Table::HostVolumes, Table::Nodes];
 pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "host-volumes", TABLES, |state| {
-        let listed = state.host_volumes().filter(|stored| {
+        let matching = state.host_volumes().filter(|stored| {
             [&stored.volume.id, &stored.volume.name].iter().any(|key| is_listed(&req, &stored.volume.namespace, key))
-                && passes(&req, "node_id", &stored.volume.node_id)
-                && passes(&req, "node_pool", &stored.volume.node_pool)
+                && matches_parameter(&req, "node_id", &stored.volume.node_id)
+                && matches_parameter(&req, "node_pool", &stored.volume.node_pool)
         });
         let page = paging.page(
-            listed.collect::<Vec<_>>().into_iter(),
+            matching.collect::<Vec<_>>().into_iter(),
             |stored| (stored.volume.namespace.as_str().into(), stored.volume.id.as_str().into()),
             |stored| format!("{}.{}", stored.volume.namespace, stored.volume.id),
-            namespaced_token,
+            parse_namespaced_token,
             |paging, stored| {
-                Ok(!paging.has_filter() || paging.passes(&state.host_volume_view(stored), HostVolume::FIELDS)?)
+                Ok(!paging.has_filter()
+                    || paging.matches_filter(&state.host_volume_view(stored), HostVolume::FIELDS)?)
             },
             |stored| state.host_volume_stub(stored),
         )?;
@@ -44,59 +45,59 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// `/v1/volume/host/ID`: read, register, delete.
-pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if req.is_put() {
         return register(app, req).await;
     }
     if req.method == Method::DELETE {
         return delete(app, req, id).await;
     }
-    req.must_get()?;
-    let (meta, state) = blocking::changed(app, &req, TABLES).await?;
+    req.require_get()?;
+    let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
     let found = state.host_volume(&req.namespace(), id).map(|stored| state.host_volume_view(stored));
-    response::read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
+    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
 }
 
 /// `PUT /v1/volume/host/create`.
 pub async fn create(app: &App, mut req: ApiRequest) -> ApiResult {
     let volume = read_volume_body(&mut req, &[Capability::HostVolumeCreate]).await?;
     let (index, volume) = host::create(app.server()?, &app.caller(&req)?, volume).await?;
-    response::written_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
+    response::for_write_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `PUT /v1/volume/host/register`.
 pub async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
     let volume = read_volume_body(&mut req, &[Capability::HostVolumeRegister]).await?;
     let (index, volume) = host::register(app.server()?, &app.caller(&req)?, volume).await?;
-    response::written_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
+    response::for_write_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `DELETE /v1/volume/host/ID/delete`.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    must_delete(&req)?;
+    require_delete(&req)?;
     let index = host::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, force(&req)?).await?;
-    response::written_with_index(&req, index, &json!({}))
+    response::for_write_with_index(&req, index, &json!({}))
 }
 
 /// `GET /v1/volumes/claims`.
 pub async fn claims(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "volume-claims", &[Table::StickyClaims], |state| {
-        let listed = state.sticky_claims().filter(|claim| {
+        let matching = state.sticky_claims().filter(|claim| {
             is_listed(&req, &claim.namespace, &claim.id)
-                && passes(&req, "job_id", &claim.job_id)
-                && passes(&req, "task_group", &claim.task_group_name)
-                && passes(&req, "volume_name", &claim.volume_name)
+                && matches_parameter(&req, "job_id", &claim.job_id)
+                && matches_parameter(&req, "task_group", &claim.task_group_name)
+                && matches_parameter(&req, "volume_name", &claim.volume_name)
         });
-        let mut claims: Vec<&TaskGroupHostVolumeClaim> = listed.map(|claim| &**claim).collect();
+        let mut claims: Vec<&TaskGroupHostVolumeClaim> = matching.map(|claim| &**claim).collect();
         claims.sort_by_key(|claim| (&claim.namespace, &claim.id));
         let page = paging.page(
             claims.into_iter(),
             |claim| (claim.namespace.as_str().into(), claim.id.as_str().into()),
             |claim| format!("{}.{}", claim.namespace, claim.id),
-            namespaced_token,
-            |paging, claim| paging.passes(*claim, TaskGroupHostVolumeClaim::FIELDS),
+            parse_namespaced_token,
+            |paging, claim| paging.matches_filter(*claim, TaskGroupHostVolumeClaim::FIELDS),
             |claim| *claim,
         )?;
         blocking::serialize_page(&req, page)
@@ -106,18 +107,18 @@ pub async fn claims(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `DELETE /v1/volumes/claim/ID`.
 pub async fn delete_claim(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    must_delete(&req)?;
+    require_delete(&req)?;
     let index = host::delete_claim(app.server()?, &app.caller(&req)?, &req.namespace(), id).await?;
-    response::written_with_index(&req, index, &json!({}))
+    response::for_write_with_index(&req, index, &json!({}))
 }
 
 async fn read_volume_body(req: &mut ApiRequest, capabilities: AnyOf) -> Result<HostVolume, ApiError> {
-    req.must_put()?;
+    req.require_put()?;
     let request: HostVolumeRequest = req.json().await?;
     let mut volume = request.volume.ok_or_else(|| ApiError::bad_request("missing volume definition"))?;
     if volume.namespace.is_empty() {
         volume.namespace = req.namespace().to_string();
     }
-    req.access.require(&volume.namespace, capabilities)?;
+    req.authorization.require(&volume.namespace, capabilities)?;
     Ok(volume)
 }

@@ -8,14 +8,14 @@ use crate::app::App;
 use crate::blocking;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::done;
+use crate::resource::namespaces::index_response;
 use crate::response::{self, ApiResult};
 
 const TABLES: &[Table] = &[Table::Nodes, Table::Jobs, Table::CsiVolumes];
 
 /// `GET /v1/plugins?type=csi`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    req.must_get()?;
+    req.require_get()?;
     match req.parameter("type") {
         None => return response::json(&req, &Vec::<()>::new()),
         Some("csi") => {}
@@ -29,15 +29,15 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// `/v1/plugin/csi/ID`: read, delete.
-pub async fn one(app: &App, req: ApiRequest, id: &str) -> ApiResult {
+pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if req.method == Method::DELETE {
-        return Ok(done(csi::delete_plugin(app.server()?, &app.caller(&req)?, id).await?));
+        return Ok(index_response(csi::delete_plugin(app.server()?, &app.caller(&req)?, id).await?));
     }
-    req.must_get()?;
-    let (meta, state) = blocking::changed(app, &req, TABLES).await?;
+    req.require_get()?;
+    let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
     let mut plugin = state.csi_plugin(id).ok_or_else(|| ApiError::not_found("plugin not found").with_meta(&meta))?;
     plugin
         .allocations
-        .retain(|allocation| req.access.allows(&allocation.namespace, &[nomadd_acl::Capability::ReadJob]));
-    response::read(&req, &meta, &plugin)
+        .retain(|allocation| req.authorization.allows(&allocation.namespace, &[nomadd_acl::Capability::ReadJob]));
+    response::for_read(&req, &meta, &plugin)
 }

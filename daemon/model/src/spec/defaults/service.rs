@@ -51,7 +51,7 @@ impl Service {
         }
         for check in self.checks.iter_mut().flatten() {
             check.check_restart = match (self.check_restart.as_mut(), check.check_restart.take()) {
-                (Some(service_level), Some(check_level)) => Some(service_level.merged(check_level)),
+                (Some(service_level), Some(check_level)) => Some(service_level.merged_with(check_level)),
                 (Some(service_level), None) => {
                     service_level.fill_defaults();
                     Some(service_level.clone())
@@ -78,7 +78,7 @@ impl CheckRestart {
         set_default(&mut self.grace, Duration::from_secs(1));
     }
 
-    fn merged(&self, check_level: Self) -> Self {
+    fn merged_with(&self, check_level: Self) -> Self {
         let Self { limit, grace, ignore_warnings } = check_level;
         Self {
             limit: if limit > 0 { limit } else { self.limit },

@@ -85,9 +85,9 @@ impl TaskArtifact {
         set_default(&mut self.getter_source, String::new());
         set_default(&mut self.getter_mode, "any".into());
         set_default(&mut self.getter_insecure, false);
-        let file = self.getter_mode.as_deref() == Some("file");
+        let is_file = self.getter_mode.as_deref() == Some("file");
         let source = self.getter_source.as_deref().unwrap_or_default();
-        let destination = if file { format!("local/{}", base_name(source)) } else { "local/".into() };
+        let destination = if is_file { format!("local/{}", base_name(source)) } else { "local/".into() };
         set_default(&mut self.relative_dest, destination);
     }
 }

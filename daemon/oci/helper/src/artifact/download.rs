@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use nomadd_oci::artifact::{ArtifactEvent, ArtifactRequest};
-use nomadd_taskconfig::artifact::{Checksum, Format, Getter, Mode, Source, Sum, decode};
+use nomadd_taskconfig::artifact::{Checksum, Format, Getter, Mode, Source, Sum, percent_decode};
 use rustix::process::Signal;
 
 use super::transfer::{self, Transfer};
-use super::{RESULT, confine, disk_failure, extract, git, http, s3};
+use super::{RESULT, disk_failure, extract, git, http, s3, sandbox};
 use crate::process::{self, Failure};
 
 /// A download that is one file.
@@ -20,7 +20,7 @@ pub const TREE: &str = "tree";
 
 /// The kind of result that a getter produced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Fetched {
+pub enum DownloadKind {
     /// [`FILE`].
     File,
     /// [`TREE`].
@@ -29,13 +29,13 @@ pub enum Fetched {
 
 /// Reads the request from standard input, and reports on standard output.
 pub fn main() -> ExitCode {
-    let done = super::read_request().and_then(|(request, source)| {
+    let result = super::read_request().and_then(|(request, source)| {
         run(&request, &source).map_err(|Failure { reason, recoverability }| Failure {
-            reason: scrub(reason, &request, &source),
+            reason: redact_secrets(reason, &request, &source),
             recoverability,
         })
     });
-    super::report(&match done {
+    super::report(&match result {
         Ok(()) => ArtifactEvent::Done,
         Err(Failure { reason, recoverability }) => ArtifactEvent::Failed { reason, recoverability },
     });
@@ -46,65 +46,66 @@ fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
     let config = &request.config;
     // git would inherit the limit, and needs more for large repositories.
     if source.getter != Getter::Git {
-        process::limit().map_err(Failure::host)?;
+        process::set_resource_limits().map_err(Failure::from_host_error)?;
     }
     rustix::process::umask(rustix::fs::Mode::from(0o022));
-    confine::for_download(config)?;
+    sandbox::restrict_for_download(config)?;
     std::thread::spawn(|| {
         // If the parent is killed, this process must kill git itself.
-        super::wait_for_end_of_input();
+        super::wait_for_stdin_eof();
         rustix::process::kill_current_process_group(Signal::KILL).unwrap_or_default();
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::host)?;
-    let fetched = runtime.block_on(async {
-        match super::timeout(config, source.getter) {
-            Some(limit) => {
-                tokio::time::timeout(limit.0, fetch(request, source)).await.unwrap_or(Err(super::timed_out(limit)))
-            }
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::from_host_error)?;
+    let kind = runtime.block_on(async {
+        match super::download_timeout(config, source.getter) {
+            Some(timeout) => tokio::time::timeout(timeout.0, fetch(request, source))
+                .await
+                .unwrap_or(Err(super::timeout_failure(timeout))),
             None => fetch(request, source).await,
         }
     });
     runtime.shutdown_background();
-    let mut fetched = fetched?;
+    let mut kind = kind?;
     if let Some(format) = source.format {
-        confine::for_extraction(config)?;
+        sandbox::restrict_for_extraction(config)?;
         extract::extract(format, config)?;
-        fetched = if matches!(format, Format::Single(_)) { Fetched::File } else { Fetched::Tree };
+        kind = if matches!(format, Format::Single(_)) { DownloadKind::File } else { DownloadKind::Tree };
     }
-    arrange(source, fetched)
+    move_to_result(source, kind)
 }
 
-async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<Fetched, Failure> {
+async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKind, Failure> {
     if source.getter == Getter::Git {
-        return git::clone(request, source).await.map(|()| Fetched::Tree);
+        return git::clone(request, source).await.map(|()| DownloadKind::Tree);
     }
-    let client = http::client(request.artifact.insecure)?;
+    let client = http::build_client(request.artifact.insecure)?;
     let expected = match &source.checksum {
         None => None,
         Some(Checksum::Sum(sum)) => Some(sum.clone()),
         Some(Checksum::List(url)) => {
-            let list = http::checksum_list(&client, url, request, source).await?;
+            let list = http::fetch_checksum_file(&client, url, request, source).await?;
             let missing = || Failure::recoverable(format!("its checksum file has no entry for {:?}", source.basename));
-            Some(Sum::find(&list, &source.basename).ok_or_else(missing)?)
+            Some(Sum::find_in_list(&list, &source.basename).ok_or_else(missing)?)
         }
     };
     let mut transfer = Transfer::new(&request.config)?;
-    let fetched = match source.getter {
+    let kind = match source.getter {
         Getter::S3 => s3::fetch(&client, request, source, &mut transfer).await?,
-        _ => http::fetch(&client, request, source, &mut transfer).await.map(|()| Fetched::File)?,
+        _ => http::fetch(&client, request, source, &mut transfer).await.map(|()| DownloadKind::File)?,
     };
-    expected.map_or(Ok(()), |sum| transfer::verify(Path::new(FILE), &sum))?;
-    Ok(fetched)
+    expected.map_or(Ok(()), |sum| transfer::verify_checksum(Path::new(FILE), &sum))?;
+    Ok(kind)
 }
 
 /// Moves the fetched content to [`RESULT`], applying the mode and the subdirectory.
-fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
-    let failed = |error| disk_failure(&error);
-    let mut path = PathBuf::from(if fetched == Fetched::File { FILE } else { TREE });
+fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
+    let disk_error = |error| disk_failure(&error);
+    let mut path = PathBuf::from(if kind == DownloadKind::File { FILE } else { TREE });
     for pattern in &source.subdirectory {
-        let mut found = children(&path)
-            .filter(|child| child.file_name().is_some_and(|name| matches(pattern, &name.to_string_lossy())));
-        path = match (found.next(), found.next()) {
+        let mut candidates = children(&path)
+            .filter(|child| child.file_name().is_some_and(|name| glob_matches(pattern, &name.to_string_lossy())));
+        path = match (candidates.next(), candidates.next()) {
             (Some(only), None) => only,
             (None, _) => {
                 return Err(Failure::recoverable(format!("subdir {:?} not found", source.subdirectory.join("/"))));
@@ -118,8 +119,8 @@ fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
         };
     }
     while source.mode == Mode::File && is_directory(&path) {
-        let mut found = children(&path);
-        path = match (found.next(), found.next()) {
+        let mut candidates = children(&path);
+        path = match (candidates.next(), candidates.next()) {
             (Some(only), None) => only,
             _ => {
                 return Err(Failure::recoverable(
@@ -129,18 +130,18 @@ fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
         };
     }
     if source.mode == Mode::File || is_directory(&path) {
-        return relocate(&path, Path::new(RESULT)).map_err(failed);
+        return rename_or_copy(&path, Path::new(RESULT)).map_err(disk_error);
     }
-    let entry_name = path.file_name().filter(|_| fetched == Fetched::Tree).map(|name| name.to_string_lossy());
+    let entry_name = path.file_name().filter(|_| kind == DownloadKind::Tree).map(|name| name.to_string_lossy());
     let name = source.filename.as_deref().or(entry_name.as_deref()).unwrap_or(source.file_name());
     if matches!(name, "" | "." | "..") || name.contains('/') {
         return Err(Failure::unrecoverable("the URL does not end in a file name; set the option filename"));
     }
-    fs::create_dir(RESULT).and_then(|()| relocate(&path, &Path::new(RESULT).join(name))).map_err(failed)
+    fs::create_dir(RESULT).and_then(|()| rename_or_copy(&path, &Path::new(RESULT).join(name))).map_err(disk_error)
 }
 
 /// Renames, or copies where the first version of Landlock forbids moving between directories.
-fn relocate(from: &Path, to: &Path) -> std::io::Result<()> {
+fn rename_or_copy(from: &Path, to: &Path) -> std::io::Result<()> {
     match fs::rename(from, to) {
         Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices => {}
         other => return other,
@@ -153,7 +154,7 @@ fn relocate(from: &Path, to: &Path) -> std::io::Result<()> {
     }
     fs::create_dir(to)?;
     let names: Vec<_> = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<_>>()?;
-    names.iter().try_for_each(|name| relocate(&from.join(name), &to.join(name)))
+    names.iter().try_for_each(|name| rename_or_copy(&from.join(name), &to.join(name)))
 }
 
 fn is_directory(path: &Path) -> bool {
@@ -172,30 +173,30 @@ pub fn children(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Whether a name matches a pattern in which `*` matches any characters and `?` matches one.
-fn matches(pattern: &str, name: &str) -> bool {
+fn glob_matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
     // `matched[n]` is whether the pattern so far matches the first `n` characters.
-    let mut fits = vec![false; name.len() + 1];
-    fits[0] = true;
-    for wanted in pattern.chars() {
-        if wanted == '*' {
-            (1..fits.len()).for_each(|end| fits[end] |= fits[end - 1]);
+    let mut matched = vec![false; name.len() + 1];
+    matched[0] = true;
+    for pattern_char in pattern.chars() {
+        if pattern_char == '*' {
+            (1..matched.len()).for_each(|end| matched[end] |= matched[end - 1]);
         } else {
-            (1..fits.len())
-                .rev()
-                .for_each(|end| fits[end] = fits[end - 1] && (wanted == '?' || wanted == name[end - 1]));
-            fits[0] = false;
+            (1..matched.len()).rev().for_each(|end| {
+                matched[end] = matched[end - 1] && (pattern_char == '?' || pattern_char == name[end - 1])
+            });
+            matched[0] = false;
         }
     }
-    fits[name.len()]
+    matched[name.len()]
 }
 
 /// Removes credentials from a message, in case a server or git has repeated them.
-fn scrub(reason: String, request: &ArtifactRequest, source: &Source) -> String {
+fn redact_secrets(reason: String, request: &ArtifactRequest, source: &Source) -> String {
     let url = reqwest::Url::parse(&source.url).ok();
     let password =
         url.as_ref().map(|url| url.password().unwrap_or(if url.scheme() == "ssh" { "" } else { url.username() }));
-    let url_secrets = password.into_iter().flat_map(|password| [password.to_owned(), decode(password)]);
+    let url_secrets = password.into_iter().flat_map(|password| [password.to_owned(), percent_decode(password)]);
     let options =
         ["sshkey", "aws_access_key_secret", "aws_access_token"].into_iter().filter_map(|name| source.options.get(name));
     let headers = request.artifact.headers.values().filter_map(|value| value.split(' ').next_back()).map(str::to_owned);
@@ -216,7 +217,7 @@ mod tests {
             ("a*c", "abd", false),
             ("a", "ab", false),
         ] {
-            assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
+            assert_eq!(glob_matches(pattern, name), expected, "{pattern} {name}");
         }
     }
 }

@@ -16,25 +16,25 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
 use super::download::{TREE, children};
-use super::transfer::{self, Reporter};
+use super::transfer::{self, ProgressReporter};
 use super::{disk_failure, http};
 use crate::process::{Failure, excerpt};
 
 /// How often the size of a clone is measured.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of the end of git's error output is kept, in bytes.
-const MAX_OUTPUT: usize = 8 << 10;
+const MAX_STDERR_BYTES: usize = 8 << 10;
 
 /// Clones the source to [`TREE`], with its submodules.
 pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
-    let (url, environment) = prepare(request, source)?;
+    let (url, environment) = url_and_environment(request, source)?;
     let git = Git { environment };
     let cloning = async {
         let depth = source.options.get("depth").filter(|depth| *depth != "0").map(|depth| format!("--depth={depth}"));
         let depth = depth.as_deref();
-        let start = ["clone", "--quiet"].into_iter().chain(depth);
+        let clone_args = ["clone", "--quiet"].into_iter().chain(depth);
         match source.options.get("ref").map(String::as_str) {
-            None => git.run(start.chain(["--", &url, TREE])).await?,
+            None => git.run(clone_args.chain(["--", &url, TREE])).await?,
             Some(name) if depth.is_some() => {
                 // Unlike `clone --branch`, this takes a commit as well.
                 git.run(["init", "--quiet", TREE]).await?;
@@ -44,7 +44,7 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
                 git.run(["-C", TREE, "checkout", "--quiet", "FETCH_HEAD", "--"]).await?;
             }
             Some(name) => {
-                git.run(start.chain(["--no-checkout", "--", &url, TREE])).await?;
+                git.run(clone_args.chain(["--no-checkout", "--", &url, TREE])).await?;
                 git.run(["-C", TREE, "checkout", "--quiet", name, "--"]).await?;
             }
         }
@@ -54,8 +54,8 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
         }
         Ok(())
     };
-    let (mut space, mut reporter) = (transfer::space()?, Reporter::new());
-    let mut measure = || {
+    let (mut space, mut reporter) = (transfer::space_monitor()?, ProgressReporter::new());
+    let mut check_size = || {
         let bytes = size_of_tree();
         reporter.update(ArtifactProgress { bytes, total: None });
         transfer::check_size(bytes, request.config.decompression_size_limit, "decompression_size_limit")?;
@@ -64,7 +64,7 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
     let mut cloning = std::pin::pin!(cloning);
     loop {
         let finished = tokio::time::timeout(POLL_INTERVAL, &mut cloning).await;
-        measure()?;
+        check_size()?;
         if let Ok(result) = finished {
             return result;
         }
@@ -72,8 +72,8 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
 }
 
 /// The URL without credentials, and git's environment.
-fn prepare(request: &ArtifactRequest, source: &Source) -> Result<(String, Vec<(String, String)>), Failure> {
-    let mut url = http::parse(&source.url)?;
+fn url_and_environment(request: &ArtifactRequest, source: &Source) -> Result<(String, Vec<(String, String)>), Failure> {
+    let mut url = http::parse_url(&source.url)?;
     let mut settings = vec![
         ("http.lowSpeedLimit".to_owned(), "1".to_owned()),
         ("http.lowSpeedTime".to_owned(), http::IDLE_TIMEOUT.as_secs().to_string()),
@@ -96,19 +96,19 @@ fn prepare(request: &ArtifactRequest, source: &Source) -> Result<(String, Vec<(S
     let fixed = [("GIT_ALLOW_PROTOCOL", "http:https:ssh:git"), ("GIT_TERMINAL_PROMPT", "0"), ("LC_ALL", "C")];
     let mut environment: Vec<_> = fixed.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     environment.push(("GIT_CONFIG_COUNT".to_owned(), settings.len().to_string()));
-    for (number, (key, value)) in settings.into_iter().enumerate() {
-        environment.extend([(format!("GIT_CONFIG_KEY_{number}"), key), (format!("GIT_CONFIG_VALUE_{number}"), value)]);
+    for (index, (key, value)) in settings.into_iter().enumerate() {
+        environment.extend([(format!("GIT_CONFIG_KEY_{index}"), key), (format!("GIT_CONFIG_VALUE_{index}"), value)]);
     }
     let mut ssh = std::env::var("GIT_SSH_COMMAND").unwrap_or_else(|_| "ssh -o BatchMode=yes".to_owned());
     if let Some(key) = source.options.get("sshkey") {
-        write_key(key)?;
+        write_ssh_key(key)?;
         ssh.push_str(" -o IdentitiesOnly=yes -i \"$TMPDIR/sshkey\"");
     }
     environment.push(("GIT_SSH_COMMAND".to_owned(), ssh));
     Ok((url.into(), environment))
 }
 
-fn write_key(encoded: &str) -> Result<(), Failure> {
+fn write_ssh_key(encoded: &str) -> Result<(), Failure> {
     let key = STANDARD.decode(encoded.split_whitespace().collect::<String>());
     let mut key =
         key.map_err(|_| Failure::unrecoverable("its option sshkey is not base64; encode the key with `base64 -w0`"))?;
@@ -136,17 +136,17 @@ impl Git {
     async fn run<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Result<(), Failure> {
         let mut command = Command::new("git");
         command.args(arguments).envs(self.environment.iter().cloned());
-        let started = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut child =
-            started.map_err(|error| Failure::recoverable(format!("git must be available and on the PATH: {error}")))?;
+            spawned.map_err(|error| Failure::recoverable(format!("git must be available and on the PATH: {error}")))?;
         let (mut output, mut buffer) = (Vec::new(), [0; 4096]);
         if let Some(stderr) = &mut child.stderr {
             while let Ok(read @ 1..) = stderr.read(&mut buffer).await {
                 output.extend_from_slice(&buffer[..read]);
-                output.drain(..output.len().saturating_sub(MAX_OUTPUT));
+                output.drain(..output.len().saturating_sub(MAX_STDERR_BYTES));
             }
         }
-        let status = child.wait().await.map_err(Failure::host)?;
+        let status = child.wait().await.map_err(Failure::from_host_error)?;
         if status.success() {
             return Ok(());
         }

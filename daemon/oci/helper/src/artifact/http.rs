@@ -4,26 +4,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use nomadd_oci::artifact::ArtifactRequest;
-use nomadd_taskconfig::artifact::{Source, SourceError, decode};
+use nomadd_taskconfig::artifact::{Source, SourceError, percent_decode};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, LOCATION, USER_AGENT};
 use reqwest::{Client, Response, Url};
 
 use super::download::FILE;
 use super::transfer::Transfer;
 use crate::process::Failure;
-use crate::tls::{self, Trust};
+use crate::tls::{self, TlsSettings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a server may send nothing.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_REDIRECTS: usize = 10;
 /// The size limit of a checksum file.
-const MAX_LIST: u64 = 4 << 20;
+const MAX_CHECKSUM_FILE_BYTES: u64 = 4 << 20;
 
 /// A client that follows no redirects by itself.
-pub fn client(insecure: bool) -> Result<Client, Failure> {
-    let builder = Trust::new(insecure).client()?.connect_timeout(CONNECT_TIMEOUT).read_timeout(IDLE_TIMEOUT);
-    builder.redirect(reqwest::redirect::Policy::none()).build().map_err(|error| failure(&error))
+pub fn build_client(insecure: bool) -> Result<Client, Failure> {
+    let builder =
+        TlsSettings::new(insecure).client_builder()?.connect_timeout(CONNECT_TIMEOUT).read_timeout(IDLE_TIMEOUT);
+    builder.redirect(reqwest::redirect::Policy::none()).build().map_err(|error| request_failure(&error))
 }
 
 /// Downloads the source to [`FILE`].
@@ -33,22 +34,22 @@ pub async fn fetch(
     source: &Source,
     transfer: &mut Transfer,
 ) -> Result<(), Failure> {
-    let url = parse(&source.url)?;
+    let url = parse_url(&source.url)?;
     let response = get(client, url.clone(), &url, &headers(request)?).await?;
-    transfer.announce(response.content_length())?;
+    transfer.set_total_size(response.content_length())?;
     transfer.save(response, Path::new(FILE)).await
 }
 
 /// Downloads the checksum file that the option `checksum` names.
-pub async fn checksum_list(
+pub async fn fetch_checksum_file(
     client: &Client,
     url: &str,
     request: &ArtifactRequest,
     source: &Source,
 ) -> Result<Vec<u8>, Failure> {
     let read = async {
-        let response = get(client, parse(url)?, &parse(&source.url)?, &headers(request)?).await?;
-        let body = tls::read_body(response, MAX_LIST).await.map_err(|error| failure(&error))?;
+        let response = get(client, parse_url(url)?, &parse_url(&source.url)?, &headers(request)?).await?;
+        let body = tls::read_body(response, MAX_CHECKSUM_FILE_BYTES).await.map_err(|error| request_failure(&error))?;
         body.ok_or_else(|| Failure::recoverable("it is longer than 4 MiB"))
     };
     read.await.map_err(|Failure { reason, recoverability }| Failure {
@@ -58,7 +59,7 @@ pub async fn checksum_list(
 }
 
 /// Parses a URL. The error does not repeat it.
-pub fn parse(url: &str) -> Result<Url, Failure> {
+pub fn parse_url(url: &str) -> Result<Url, Failure> {
     Url::parse(url).map_err(|error| Failure::unrecoverable(format!("{}: {error}", SourceError::Malformed)))
 }
 
@@ -74,7 +75,7 @@ pub fn headers(request: &ArtifactRequest) -> Result<HeaderMap, Failure> {
 
 /// The user and password in a URL.
 pub fn credentials(url: &Url) -> Option<(String, String)> {
-    let (user, password) = (decode(url.username()), decode(url.password().unwrap_or_default()));
+    let (user, password) = (percent_decode(url.username()), percent_decode(url.password().unwrap_or_default()));
     (!user.is_empty() || !password.is_empty()).then_some((user, password))
 }
 
@@ -98,10 +99,12 @@ async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -
         if let Some((user, password)) = login {
             request = request.basic_auth(user, Some(password));
         }
-        let response = request.send().await.map_err(|error| failure(&error))?;
+        let response = request.send().await.map_err(|error| request_failure(&error))?;
         let status = response.status();
-        let next =
-            response.headers().get(LOCATION).and_then(|to| url.join(&String::from_utf8_lossy(to.as_bytes())).ok());
+        let next = response
+            .headers()
+            .get(LOCATION)
+            .and_then(|location| url.join(&String::from_utf8_lossy(location.as_bytes())).ok());
         match next.filter(|next| status.is_redirection() && matches!(next.scheme(), "http" | "https")) {
             Some(next) => url = next,
             None if status.is_success() => return Ok(response),
@@ -114,18 +117,18 @@ async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -
 /// The login for a host in a `.netrc`. The `default` entry is not used, because jobs choose the host.
 fn netrc_login(netrc: &str, host: &str, port: Option<u16>) -> Option<(String, String)> {
     let lines = netrc.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim_start().starts_with('#'));
-    let mut words = lines.flat_map(str::split_whitespace);
+    let mut tokens = lines.flat_map(str::split_whitespace);
     let (mut is_matching_host, mut user, mut password) = (false, "", "");
-    while let Some(word) = words.next() {
-        match word {
+    while let Some(token) = tokens.next() {
+        match token {
             "machine" | "default" if is_matching_host => break,
             "machine" => {
-                is_matching_host = words
+                is_matching_host = tokens
                     .next()
                     .is_some_and(|name| name == host || port.is_some_and(|port| name == format!("{host}:{port}")))
             }
-            "login" => user = words.next().filter(|_| is_matching_host).unwrap_or(user),
-            "password" => password = words.next().filter(|_| is_matching_host).unwrap_or(password),
+            "login" => user = tokens.next().filter(|_| is_matching_host).unwrap_or(user),
+            "password" => password = tokens.next().filter(|_| is_matching_host).unwrap_or(password),
             _ => {}
         }
     }
@@ -133,7 +136,7 @@ fn netrc_login(netrc: &str, host: &str, port: Option<u16>) -> Option<(String, St
 }
 
 /// Describes a failed request for users, without its URL.
-pub fn failure(error: &reqwest::Error) -> Failure {
+pub fn request_failure(error: &reqwest::Error) -> Failure {
     let cause = tls::root_cause(error);
     Failure::recoverable(match tls::tls_error(error) {
         Some(rustls::Error::InvalidCertificate(_)) => {
@@ -155,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_netrc_gives_the_login_of_the_named_host_alone() {
+    fn netrc_returns_only_the_named_hosts_login() {
         let netrc = "\u{feff}machine a login x password machine\r\n# machine c\r\nmachine b:81\r\n login y\r\n password z\r\ndefault login d password e";
         assert_eq!(netrc_login(netrc, "a", None), Some(("x".into(), "machine".into())));
         assert_eq!(netrc_login(netrc, "b", Some(81)), Some(("y".into(), "z".into())));

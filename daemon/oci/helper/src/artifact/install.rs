@@ -18,7 +18,7 @@ use super::disk_failure;
 use crate::process::Failure;
 use crate::unpack::display_path;
 
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 type Owner = Option<(u32, u32)>;
 
@@ -37,14 +37,14 @@ impl Destination {
                 Component::Normal(name) => path.push(name),
                 Component::CurDir => {}
                 Component::ParentDir if path.pop() => {}
-                _ => return Err(escapes()),
+                _ => return Err(escape_failure()),
             }
         }
         if path.as_os_str().is_empty() {
-            return Err(escapes());
+            return Err(escape_failure());
         }
-        let root =
-            rustix::fs::openat(CWD, root, DIRECTORY, Mode::empty()).map_err(|error| disk_failure(&error.into()))?;
+        let root = rustix::fs::openat(CWD, root, DIRECTORY_FLAGS, Mode::empty())
+            .map_err(|error| disk_failure(&error.into()))?;
         Ok(Self { root, path })
     }
 
@@ -53,16 +53,16 @@ impl Destination {
     fn open(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
         let mut names = path.iter();
         let Some(first) = names.next() else { return self.root.try_clone() };
-        let top = match create_directory(&self.root, first, owner)? {
+        let top_dir = match create_directory(&self.root, first, owner)? {
             Some(created) => created,
-            None => rustix::fs::openat(&self.root, first, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?,
+            None => rustix::fs::openat(&self.root, first, DIRECTORY_FLAGS | OFlags::NOFOLLOW, Mode::empty())?,
         };
-        let (mut directory, mut prefix) = (top.try_clone()?, PathBuf::new());
+        let (mut directory, mut prefix) = (top_dir.try_clone()?, PathBuf::new());
         for name in names {
             prefix.push(name);
             directory = match create_directory(&directory, name, owner)? {
                 Some(created) => created,
-                None => open_beneath(&top, &prefix, DIRECTORY)?,
+                None => open_beneath(&top_dir, &prefix, DIRECTORY_FLAGS)?,
             };
         }
         Ok(directory)
@@ -75,7 +75,7 @@ fn create_directory(parent_fd: &OwnedFd, name: &OsStr, owner: Owner) -> io::Resu
         Err(Errno::EXIST) => return Ok(None),
         other => other?,
     }
-    let created = rustix::fs::openat(parent_fd, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
+    let created = rustix::fs::openat(parent_fd, name, DIRECTORY_FLAGS | OFlags::NOFOLLOW, Mode::empty())?;
     rustix::fs::fchmod(&created, Mode::from(0o755))?;
     set_owner(&created, owner)?;
     Ok(Some(created))
@@ -89,7 +89,7 @@ pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &
     }
     inspect(staged, owner, config)?;
     let Destination { path, .. } = destination;
-    let moved = || {
+    let move_staged = || {
         if kind.is_dir() {
             let directory = destination.open(path, owner)?;
             check_conflicts(staged, &directory)?;
@@ -98,8 +98,8 @@ pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &
         let directory = destination.open(path.parent().unwrap_or(Path::new("")), owner)?;
         move_entry(staged, &directory, path.file_name().unwrap_or_default())
     };
-    moved().map_err(|error| match error.kind() {
-        io::ErrorKind::CrossesDevices => escapes(),
+    move_staged().map_err(|error| match error.kind() {
+        io::ErrorKind::CrossesDevices => escape_failure(),
         io::ErrorKind::IsADirectory => Failure::recoverable(format!(
             "{} is a directory; with mode = \"file\" the destination names the file: {error}",
             display_path(path)
@@ -109,7 +109,7 @@ pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &
     })
 }
 
-fn escapes() -> Failure {
+fn escape_failure() -> Failure {
     Failure::unrecoverable("artifact destination path escapes alloc directory")
 }
 
@@ -117,7 +117,10 @@ fn open_beneath(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Resul
     let open =
         || rustix::fs::openat2(root, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
     // `openat2` returns `EAGAIN` if anything on the host was renamed during the lookup.
-    std::iter::repeat_with(open).take(64).find(|found| !matches!(found, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
+    std::iter::repeat_with(open)
+        .take(64)
+        .find(|result| !matches!(result, Err(Errno::AGAIN)))
+        .unwrap_or(Err(Errno::AGAIN))
 }
 
 fn set_owner(file: impl std::os::fd::AsFd, owner: Owner) -> io::Result<()> {
@@ -126,19 +129,19 @@ fn set_owner(file: impl std::os::fd::AsFd, owner: Owner) -> io::Result<()> {
 }
 
 /// Rejects escaping links and anything that only a compromised download process could create, and sets the owner.
-fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
-    let failed = |error: io::Error| disk_failure(&error);
-    let mut pending = vec![top.to_owned()];
+fn inspect(root: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
+    let disk_error = |error: io::Error| disk_failure(&error);
+    let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
-        let metadata = fs::symlink_metadata(&path).map_err(failed)?;
-        let relative = path.strip_prefix(top).unwrap_or(&path);
+        let metadata = fs::symlink_metadata(&path).map_err(disk_error)?;
+        let relative = path.strip_prefix(root).unwrap_or(&path);
         if metadata.is_dir() {
-            for entry in fs::read_dir(&path).map_err(failed)? {
-                pending.push(entry.map_err(failed)?.path());
+            for entry in fs::read_dir(&path).map_err(disk_error)? {
+                pending.push(entry.map_err(disk_error)?.path());
             }
         } else if metadata.is_symlink() {
-            let target = fs::read_link(&path).map_err(failed)?;
-            if !config.disable_artifact_inspection && !stays_inside(top, relative, &target) {
+            let target = fs::read_link(&path).map_err(disk_error)?;
+            if !config.disable_artifact_inspection && !stays_inside(root, relative, &target) {
                 return Err(Failure::recoverable(format!(
                     "artifact includes symlink that resolves outside of sandbox: {} leads to {}",
                     display_path(relative),
@@ -152,7 +155,7 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
             )));
         }
         if let Some((uid, gid)) = owner {
-            lchown(&path, Some(uid), Some(gid)).map_err(failed)?;
+            lchown(&path, Some(uid), Some(gid)).map_err(disk_error)?;
         }
     }
     Ok(())
@@ -160,19 +163,19 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
 
 /// Whether a link stays below `root`. A target with only leading `..` components is checked lexically. Any other must
 /// resolve now, because a missing directory could later be supplied as a link.
-fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
+fn stays_inside(root: &Path, link: &Path, target: &Path) -> bool {
     let parts = || target.components().filter(|part| *part != Component::CurDir);
     let parent_count = parts().take_while(|part| *part == Component::ParentDir).count();
     if parts().skip(parent_count).all(|part| matches!(part, Component::Normal(_))) {
         return parent_count < link.components().count();
     }
-    let top = rustix::fs::openat(CWD, top, DIRECTORY, Mode::empty());
-    top.and_then(|top| open_beneath(&top, link, OFlags::PATH | OFlags::CLOEXEC)).is_ok()
+    let root = rustix::fs::openat(CWD, root, DIRECTORY_FLAGS, Mode::empty());
+    root.and_then(|root| open_beneath(&root, link, OFlags::PATH | OFlags::CLOEXEC)).is_ok()
 }
 
 fn is_directory(parent_fd: &OwnedFd, name: &OsStr) -> bool {
-    let found = rustix::fs::statat(parent_fd, name, AtFlags::SYMLINK_NOFOLLOW);
-    found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
+    let stat = rustix::fs::statat(parent_fd, name, AtFlags::SYMLINK_NOFOLLOW);
+    stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory)
 }
 
 /// Fails before anything is moved if a file would have to replace a directory.
@@ -186,7 +189,10 @@ fn check_conflicts(from: &Path, to: &OwnedFd) -> io::Result<()> {
         if !entry.file_type()?.is_dir() {
             return Err(io::Error::other(format!("it has a file {name:?} where there is a directory")));
         }
-        check_conflicts(&entry.path(), &rustix::fs::openat(to, &name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?)?;
+        check_conflicts(
+            &entry.path(),
+            &rustix::fs::openat(to, &name, DIRECTORY_FLAGS | OFlags::NOFOLLOW, Mode::empty())?,
+        )?;
     }
     Ok(())
 }
@@ -198,7 +204,7 @@ fn merge(from: &Path, to: &OwnedFd) -> io::Result<()> {
 
 fn move_entry(from: &Path, to: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let metadata = fs::symlink_metadata(from)?;
-    let open = || rustix::fs::openat(to, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
+    let open = || rustix::fs::openat(to, name, DIRECTORY_FLAGS | OFlags::NOFOLLOW, Mode::empty());
     if metadata.is_dir() && is_directory(to, name) {
         return merge(from, &open()?);
     }

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 
 use nomadd_oci::store::remove_tree;
 
-const PREFIX: &str = ".artifact-";
+const STAGING_PREFIX: &str = ".artifact-";
 
 /// A locked directory that is removed when dropped.
-pub struct Staging {
+pub struct StagingDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl Staging {
+impl StagingDir {
     /// Creates a staging directory and removes those left by killed helpers.
     pub fn new(root: &Path) -> io::Result<Self> {
         // Locking the root ensures that no other helper is between creating its directory and locking it.
@@ -25,13 +25,15 @@ impl Staging {
         for entry in fs::read_dir(root)? {
             let entry = entry?;
             let name = entry.file_name();
-            let is_staging =
-                name.to_str().and_then(|name| name.strip_prefix(PREFIX)).is_some_and(|id| id.parse::<u32>().is_ok());
+            let is_staging = name
+                .to_str()
+                .and_then(|name| name.strip_prefix(STAGING_PREFIX))
+                .is_some_and(|id| id.parse::<u32>().is_ok());
             if is_staging && File::open(entry.path()).is_ok_and(|directory| directory.try_lock().is_ok()) {
                 remove_tree(&entry.path())?;
             }
         }
-        let path = fs::canonicalize(root)?.join(format!("{PREFIX}{}", std::process::id()));
+        let path = fs::canonicalize(root)?.join(format!("{STAGING_PREFIX}{}", std::process::id()));
         fs::DirBuilder::new().mode(0o700).create(&path)?;
         let lock = File::open(&path)?;
         lock.lock()?;
@@ -43,7 +45,7 @@ impl Staging {
     }
 }
 
-impl Drop for Staging {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         // Leftovers are removed with the next artifact or with the allocation.
         drop(remove_tree(&self.path));

@@ -12,17 +12,17 @@ use sha2::digest::DynDigest;
 
 use super::{disk_failure, http};
 use crate::process::Failure;
-use crate::space::Space;
+use crate::space::SpaceMonitor;
 
 /// The disk space that an artifact must leave free, in bytes.
 const MIN_FREE_BYTES: u64 = 64 << 20;
 /// The delay before the first progress report. It doubles each time, so that a long download does not displace other
 /// task events.
-const FIRST_REPORT: Duration = Duration::from_secs(2);
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the free space monitor for the staging directory's disk.
-pub fn space() -> Result<Space, Failure> {
-    File::open(".").map(|directory| Space::new(directory, MIN_FREE_BYTES)).map_err(|error| disk_failure(&error))
+pub fn space_monitor() -> Result<SpaceMonitor, Failure> {
+    File::open(".").map(|directory| SpaceMonitor::new(directory, MIN_FREE_BYTES)).map_err(|error| disk_failure(&error))
 }
 
 /// Fails if `bytes` exceeds a limit of the client. Zero means no limit.
@@ -34,19 +34,19 @@ pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
 }
 
 /// Reports progress at increasing intervals.
-pub struct Reporter {
-    last: Instant,
+pub struct ProgressReporter {
+    last_report: Instant,
     interval: Duration,
 }
 
-impl Reporter {
+impl ProgressReporter {
     pub fn new() -> Self {
-        Self { last: Instant::now(), interval: FIRST_REPORT }
+        Self { last_report: Instant::now(), interval: FIRST_REPORT_DELAY }
     }
 
     pub fn update(&mut self, progress: ArtifactProgress) {
-        if self.last.elapsed() >= self.interval {
-            (self.last, self.interval) = (Instant::now(), self.interval * 2);
+        if self.last_report.elapsed() >= self.interval {
+            (self.last_report, self.interval) = (Instant::now(), self.interval * 2);
             super::report(&ArtifactEvent::Progress(progress));
         }
     }
@@ -54,36 +54,38 @@ impl Reporter {
 
 /// The download of one artifact, which may be several responses.
 pub struct Transfer {
-    limit: u64,
+    max_bytes: u64,
     progress: ArtifactProgress,
-    reporter: Reporter,
-    space: Space,
+    reporter: ProgressReporter,
+    space_monitor: SpaceMonitor,
 }
 
 impl Transfer {
     pub fn new(config: &ArtifactConfig) -> Result<Self, Failure> {
         Ok(Self {
-            limit: config.http_max_size,
+            max_bytes: config.http_max_size,
             progress: ArtifactProgress::default(),
-            reporter: Reporter::new(),
-            space: space()?,
+            reporter: ProgressReporter::new(),
+            space_monitor: space_monitor()?,
         })
     }
 
     /// Records the announced total size, and fails early if it exceeds the limit.
-    pub fn announce(&mut self, total: Option<u64>) -> Result<(), Failure> {
+    pub fn set_total_size(&mut self, total: Option<u64>) -> Result<(), Failure> {
         self.progress.total = total;
-        check_size(total.unwrap_or(0), self.limit, "http_max_size")
+        check_size(total.unwrap_or(0), self.max_bytes, "http_max_size")
     }
 
     /// Writes the body of a response to a new file.
     pub async fn save(&mut self, mut response: Response, path: &Path) -> Result<(), Failure> {
-        let failed = |error| disk_failure(&error);
-        let mut file = File::create_new(path).map_err(failed)?;
-        while let Some(chunk) = response.chunk().await.map_err(|error| http::failure(&error))? {
+        let disk_error = |error| disk_failure(&error);
+        let mut file = File::create_new(path).map_err(disk_error)?;
+        while let Some(chunk) = response.chunk().await.map_err(|error| http::request_failure(&error))? {
             self.progress.bytes += chunk.len() as u64;
-            check_size(self.progress.bytes, self.limit, "http_max_size")?;
-            file.write_all(&chunk).and_then(|()| self.space.take(chunk.len() as u64)).map_err(failed)?;
+            check_size(self.progress.bytes, self.max_bytes, "http_max_size")?;
+            file.write_all(&chunk)
+                .and_then(|()| self.space_monitor.record_write(chunk.len() as u64))
+                .map_err(disk_error)?;
             self.reporter.update(self.progress);
         }
         Ok(())
@@ -91,24 +93,24 @@ impl Transfer {
 }
 
 /// Verifies a file's checksum.
-pub fn verify(path: &Path, sum: &Sum) -> Result<(), Failure> {
-    let mut hash: Box<dyn DynDigest> = match sum.algorithm {
+pub fn verify_checksum(path: &Path, sum: &Sum) -> Result<(), Failure> {
+    let mut hasher: Box<dyn DynDigest> = match sum.algorithm {
         Algorithm::Md5 => Box::new(md5::Md5::default()),
         Algorithm::Sha1 => Box::new(sha1::Sha1::default()),
         Algorithm::Sha256 => Box::new(sha2::Sha256::default()),
         Algorithm::Sha512 => Box::new(sha2::Sha512::default()),
     };
-    let (mut file, mut buffer) = (File::open(path).map_err(Failure::host)?, vec![0; 256 << 10]);
-    while let read @ 1.. = file.read(&mut buffer).map_err(Failure::host)? {
-        hash.update(&buffer[..read]);
+    let (mut file, mut buffer) = (File::open(path).map_err(Failure::from_host_error)?, vec![0; 256 << 10]);
+    while let read @ 1.. = file.read(&mut buffer).map_err(Failure::from_host_error)? {
+        hasher.update(&buffer[..read]);
     }
-    match hex(&hash.finalize()) {
-        found if found == sum.hex => Ok(()),
-        found => Err(Failure::recoverable(format!("checksums did not match: expected {}, got {found}", sum.hex))),
+    match to_hex(&hasher.finalize()) {
+        actual if actual == sum.hex => Ok(()),
+        actual => Err(Failure::recoverable(format!("checksums did not match: expected {}, got {actual}", sum.hex))),
     }
 }
 
 /// Encodes bytes as lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
+pub fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -12,27 +12,28 @@ use crate::retry::RegistryFailure;
 use crate::tls;
 
 /// The size limit of an error body, in bytes.
-const MAX_BODY: u64 = 64 << 10;
+const MAX_BODY_BYTES: u64 = 64 << 10;
 
 /// Converts an unsuccessful response.
 pub async fn from_response(response: Response, host: &str) -> RegistryFailure {
     let status = response.status().as_u16();
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u32>().ok());
-    let body = tls::read_body(response, MAX_BODY).await.ok().flatten().unwrap_or_default();
+    let retry_after_secs =
+        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u32>().ok());
+    let body = tls::read_body(response, MAX_BODY_BYTES).await.ok().flatten().unwrap_or_default();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let first = &body["errors"][0];
-    let message = first["message"].as_str().map(|text| format!(" ({})", excerpt(text))).unwrap_or_default();
-    let refusal = |failure| RegistryFailure { failure, is_rejection: true, retry_after: None };
-    match (status, first["code"].as_str().unwrap_or_default()) {
+    let first_error = &body["errors"][0];
+    let message = first_error["message"].as_str().map(|text| format!(" ({})", excerpt(text))).unwrap_or_default();
+    let rejection = |failure| RegistryFailure { failure, is_rejection: true, retry_after: None };
+    match (status, first_error["code"].as_str().unwrap_or_default()) {
         // A failing token service also results in a 401.
-        (401, _) => refusal(Failure::recoverable(denied(host))),
+        (401, _) => rejection(Failure::recoverable(access_denied_message(host))),
         (429, _) | (_, "TOOMANYREQUESTS") => RegistryFailure {
             failure: Failure::recoverable(format!("the registry {host} is rate limiting: too many requests{message}")),
             is_rejection: false,
-            retry_after: Some(Duration::from_secs(seconds.unwrap_or(0).into())),
+            retry_after: Some(Duration::from_secs(retry_after_secs.unwrap_or(0).into())),
         },
-        (403, _) | (_, "UNAUTHORIZED" | "DENIED") => refusal(Failure::unrecoverable(denied(host))),
-        (404, _) | (_, "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND" | "BLOB_UNKNOWN") => refusal(
+        (403, _) | (_, "UNAUTHORIZED" | "DENIED") => rejection(Failure::unrecoverable(access_denied_message(host))),
+        (404, _) | (_, "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND" | "BLOB_UNKNOWN") => rejection(
             Failure::unrecoverable(format!("the registry {host} has no such image{message}; check its name and tag")),
         ),
         _ => Failure::recoverable(format!("the registry {host} responded with status {status}{message}")).into(),
@@ -42,7 +43,7 @@ pub async fn from_response(response: Response, host: &str) -> RegistryFailure {
 /// Converts the error of a request that got no response.
 pub fn from_request_error(error: &reqwest::Error, host: &str) -> Failure {
     let cause = tls::root_cause(error);
-    let what = match tls::tls_error(error) {
+    let problem = match tls::tls_error(error) {
         Some(rustls::Error::InvalidMessage(_)) => {
             return Failure::unrecoverable(format!(
                 "the registry {host} does not support TLS; to allow plain HTTP, add it to insecure_registries in \
@@ -60,11 +61,11 @@ pub fn from_request_error(error: &reqwest::Error, host: &str) -> Failure {
         _ if error.is_redirect() => format!("redirects too often: {cause}"),
         _ => format!("cannot be reached: {cause}"),
     };
-    Failure::recoverable(format!("the registry {host} {what}"))
+    Failure::recoverable(format!("the registry {host} {problem}"))
 }
 
 /// Returns the message for a failed login.
-pub fn denied(host: &str) -> String {
+pub fn access_denied_message(host: &str) -> String {
     format!(
         "the registry {host} denied access: the image does not exist, user and password are missing or wrong, or \
          the registry's token service is down; check auth in the task's config and in the agent's plugin block"

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use nomadd_oci::Secret;
-use nomadd_taskconfig::artifact::encode;
+use nomadd_taskconfig::artifact::percent_encode;
 use reqwest::Client;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use serde_json::Value;
@@ -30,12 +30,12 @@ pub enum Challenge {
 impl Challenge {
     /// Parses a response's challenge. Prefers `Bearer` if both schemes are offered.
     pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        let mut all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).peekable();
-        all.peek()?;
-        Some(all.find_map(Self::bearer).unwrap_or(Self::Basic))
+        let mut values = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).peekable();
+        values.peek()?;
+        Some(values.find_map(Self::parse_bearer).unwrap_or(Self::Basic))
     }
 
-    fn bearer(text: &str) -> Option<Self> {
+    fn parse_bearer(text: &str) -> Option<Self> {
         let mut rest = &text[text.to_ascii_lowercase().find("bearer ")? + "bearer ".len()..];
         let mut parameters = BTreeMap::new();
         while let Some((name, after)) = rest.split_once('=') {
@@ -72,7 +72,7 @@ impl Challenge {
                 format!("Bearer {}", fetch_token(client, realm, parameters, auth, registry).await?)
             }
         };
-        let mut value = HeaderValue::try_from(text).map_err(|_| unreadable(registry))?;
+        let mut value = HeaderValue::try_from(text).map_err(|_| invalid_token(registry))?;
         value.set_sensitive(true);
         Ok(Some(value))
     }
@@ -88,7 +88,8 @@ async fn fetch_token<'a>(
     let request = match auth {
         RegistryAuth::IdentityToken(Secret(token)) => {
             parameters.extend([("grant_type", "refresh_token"), ("client_id", "nomadd"), ("refresh_token", token)]);
-            let form: Vec<_> = parameters.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+            let form: Vec<_> =
+                parameters.iter().map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
             client.post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.join("&"))
         }
         RegistryAuth::Basic(user, Secret(password)) => {
@@ -96,20 +97,20 @@ async fn fetch_token<'a>(
         }
         _ => client.get(realm).query(&parameters),
     };
-    let failed = |error| errors::from_request_error(&error, registry);
-    let response = request.send().await.map_err(failed)?;
+    let request_failure = |error| errors::from_request_error(&error, registry);
+    let response = request.send().await.map_err(request_failure)?;
     if !response.status().is_success() {
         // Token services do not reliably distinguish a wrong password from their own failure.
-        return Err(Failure::recoverable(errors::denied(registry)));
+        return Err(Failure::recoverable(errors::access_denied_message(registry)));
     }
-    let body = tls::read_body(response, MAX_RESPONSE_BYTES).await.map_err(failed)?.unwrap_or_default();
-    let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let body = tls::read_body(response, MAX_RESPONSE_BYTES).await.map_err(request_failure)?.unwrap_or_default();
+    let json: Value = serde_json::from_slice(&body).unwrap_or_default();
     let token =
-        ["token", "access_token"].into_iter().find_map(|key| answer[key].as_str().filter(|token| !token.is_empty()));
-    token.map(str::to_owned).ok_or_else(|| unreadable(registry))
+        ["token", "access_token"].into_iter().find_map(|key| json[key].as_str().filter(|token| !token.is_empty()));
+    token.map(str::to_owned).ok_or_else(|| invalid_token(registry))
 }
 
-fn unreadable(registry: &str) -> Failure {
+fn invalid_token(registry: &str) -> Failure {
     Failure::recoverable(format!("the registry {registry} sent an invalid token"))
 }
 
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn challenges_are_read_with_and_without_quotes() {
+    fn parses_challenges_with_and_without_quotes() {
         let bearer = |service: Option<&str>| Challenge::Bearer {
             realm: "https://a/t?x=1,2".into(),
             service: service.map(Into::into),

@@ -7,38 +7,38 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_oci::Digest;
-use nomadd_oci::artifact::{Artifact, ArtifactConfig, ArtifactError, fetch_with};
+use nomadd_oci::artifact::{Artifact, ArtifactConfig, ArtifactError, fetch_with_helper};
 
-use crate::build::{Layer, gzip};
+use crate::build::{LayerBuilder, gzip};
+use crate::http_server::{HttpServer, reply};
 use crate::support::{TIMEOUT, describe_tree, run};
-use crate::web::{HttpServer, reply};
 
 pub const HELPER: &str = env!("CARGO_BIN_EXE_nomadd-image");
 
 /// A fixture: an allocation directory with the task `t`.
-pub struct Allocation {
+pub struct TestAlloc {
     pub temp_dir: tempfile::TempDir,
     pub config: ArtifactConfig,
     pub helper: PathBuf,
 }
 
-impl Allocation {
+impl TestAlloc {
     pub fn new() -> Self {
         let temp_dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(temp_dir.path().join("alloc/t/local")).unwrap();
         Self { temp_dir, config: ArtifactConfig::default(), helper: HELPER.into() }
     }
 
-    pub fn local(&self, path: &str) -> PathBuf {
+    pub fn local_path(&self, path: &str) -> PathBuf {
         self.temp_dir.path().join("alloc/t/local").join(path)
     }
 
     pub fn read(&self, path: &str) -> String {
-        fs::read_to_string(self.local(path))
+        fs::read_to_string(self.local_path(path))
             .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe_tree(self.temp_dir.path())))
     }
 
-    /// An artifact for a directory below `local`.
+    /// An artifact for a directory below `local_path`.
     pub fn artifact(&self, source: &str, destination: &str, options: &[(&str, &str)]) -> Artifact {
         Artifact {
             source: source.to_owned(),
@@ -50,10 +50,10 @@ impl Allocation {
     }
 
     pub async fn fetch(&self, artifact: &Artifact) -> Result<(), ArtifactError> {
-        fetch_with(&self.helper, artifact, &self.config, |_| ()).await
+        fetch_with_helper(&self.helper, artifact, &self.config, |_| ()).await
     }
 
-    pub async fn get(&self, source: &str, destination: &str, options: &[(&str, &str)]) {
+    pub async fn fetch_ok(&self, source: &str, destination: &str, options: &[(&str, &str)]) {
         self.fetch(&self.artifact(source, destination, options)).await.unwrap();
         assert!(!self.has_staging());
     }
@@ -72,17 +72,18 @@ impl Allocation {
 }
 
 #[tokio::test]
-async fn a_file_lands_where_mode_and_options_say() {
-    let (allocation, server) = (Allocation::new(), HttpServer::files([("/a%20b.txt", b"text".to_vec())]));
+async fn file_is_placed_according_to_mode_and_options() {
+    let (allocation, server) = (TestAlloc::new(), HttpServer::with_files([("/a%20b.txt", b"text".to_vec())]));
     let url = server.url("/a%20b.txt");
-    allocation.get(&format!("{url}?sig=%2f&filename=named"), "", &[("v", "1 2")]).await;
+    allocation.fetch_ok(&format!("{url}?sig=%2f&filename=named"), "", &[("v", "1 2")]).await;
     assert_eq!((allocation.read("named"), server.requests()[0].query.as_str()), ("text".to_owned(), "sig=%2f&v=1%202"));
-    allocation.get(&url, "deep/er", &[]).await;
-    assert_eq!(fs::metadata(allocation.local("deep/er/a b.txt")).unwrap().mode() & 0o777, 0o644);
+    allocation.fetch_ok(&url, "deep/er", &[]).await;
+    assert_eq!(fs::metadata(allocation.local_path("deep/er/a b.txt")).unwrap().mode() & 0o777, 0o644);
     let file = Artifact { mode: "file".into(), owner: Some((33, 34)), ..allocation.artifact(&url, "own/file", &[]) };
     allocation.fetch(&file).await.unwrap();
-    let owners = ["own/file", "own", ""]
-        .map(|path| fs::metadata(allocation.local(path)).map(|it| (it.uid(), it.gid())).unwrap());
+    let owners = ["own/file", "own", ""].map(|path| {
+        fs::metadata(allocation.local_path(path)).map(|metadata| (metadata.uid(), metadata.gid())).unwrap()
+    });
     assert_eq!(owners, [(33, 34), (33, 34), (0, 0)]);
     allocation
         .assert_rejects(&Artifact { destination: "t/local/deep".into(), ..file }, "the destination names the file")
@@ -93,8 +94,8 @@ async fn a_file_lands_where_mode_and_options_say() {
 }
 
 #[tokio::test]
-async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_links() {
-    let allocation = Allocation::new();
+async fn unpacks_common_archive_formats_with_modes_times_and_links() {
+    let allocation = TestAlloc::new();
     let source_dir = tempfile::tempdir().unwrap();
     let script = "set -e; cd $0; mkdir -p app-1/bin app-1/empty; echo tool > app-1/bin/tool; chmod 4755 app-1/bin/tool
         touch -d @1000000000 app-1/bin/tool; ln -s ../bin/tool app-1/bin/alias; ln app-1/bin/tool app-1/hard; echo x > 'app-1/grüß e'
@@ -105,19 +106,25 @@ async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_lin
     let server =
         HttpServer::new(move |request, stream| reply(stream, 200, "", &fs::read(temp_dir.join(&request.path[1..]))?));
     for name in ["a.tar", "a.tgz", "a.tar.bz2", "a.tar.xz", "a.tar.zst", "a.zip"] {
-        allocation.get(&server.url(&format!("/{name}//app-*")), name, &[]).await;
-        let tool = fs::metadata(allocation.local(name).join("bin/tool")).unwrap();
+        allocation.fetch_ok(&server.url(&format!("/{name}//app-*")), name, &[]).await;
+        let tool = fs::metadata(allocation.local_path(name).join("bin/tool")).unwrap();
         assert_eq!((tool.mode() & 0o7777, tool.mtime()), (0o755, 1_000_000_000), "{name}");
         let contents = ["bin/alias", "hard", "grüß e"].map(|path| allocation.read(&format!("{name}/{path}")));
         assert_eq!(contents, ["tool\n", "tool\n", "x\n"]);
-        assert!(allocation.local(name).join("empty").is_dir() && allocation.local(name).join("bin/alias").is_symlink());
+        assert!(
+            allocation.local_path(name).join("empty").is_dir()
+                && allocation.local_path(name).join("bin/alias").is_symlink()
+        );
     }
     for name in ["one.gz", "one.bz2", "one.xz", "one.zst"] {
-        allocation.get(&server.url(&format!("/{name}")), name, &[]).await;
+        allocation.fetch_ok(&server.url(&format!("/{name}")), name, &[]).await;
         assert_eq!(allocation.read(&format!("{name}/one")), "one\n");
     }
-    allocation.get(&server.url("/a.zip"), "", &[("archive", "false"), ("filename", "kept.zip")]).await;
-    assert_eq!(fs::read(allocation.local("kept.zip")).unwrap(), fs::read(source_dir.path().join("a.zip")).unwrap());
+    allocation.fetch_ok(&server.url("/a.zip"), "", &[("archive", "false"), ("filename", "kept.zip")]).await;
+    assert_eq!(
+        fs::read(allocation.local_path("kept.zip")).unwrap(),
+        fs::read(source_dir.path().join("a.zip")).unwrap()
+    );
     let as_file =
         |name: &str| Artifact { mode: "file".into(), ..allocation.artifact(&server.url(name), "single", &[]) };
     allocation.assert_rejects(&as_file("/a.tar"), "exactly one file").await;
@@ -132,26 +139,32 @@ async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_lin
 }
 
 #[tokio::test]
-async fn an_archive_is_merged_into_its_destination_also_on_another_file_system() {
-    let allocation = Allocation::new();
-    let archive =
-        Layer::new().file("d/new", b"new").file("d/old", b"replaced").symlink("d/link", "new").file("e/f", b"f").gzip();
-    let server =
-        HttpServer::files([("/a.tgz", archive), ("/clash.tgz", Layer::new().file("a", b"x").file("d", b"x").gzip())]);
-    let memory = allocation.local("memory");
-    fs::create_dir(&memory).unwrap();
-    rustix::mount::mount("tmpfs", &memory, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
+async fn archive_is_merged_into_its_destination_even_across_file_systems() {
+    let allocation = TestAlloc::new();
+    let archive = LayerBuilder::new()
+        .file("d/new", b"new")
+        .file("d/old", b"replaced")
+        .symlink("d/link", "new")
+        .file("e/f", b"f")
+        .gzip();
+    let server = HttpServer::with_files([
+        ("/a.tgz", archive),
+        ("/clash.tgz", LayerBuilder::new().file("a", b"x").file("d", b"x").gzip()),
+    ]);
+    let tmpfs_dir = allocation.local_path("memory");
+    fs::create_dir(&tmpfs_dir).unwrap();
+    rustix::mount::mount("tmpfs", &tmpfs_dir, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
     let mut results = Vec::new();
     for destination in ["disk", "memory"] {
-        fs::create_dir_all(allocation.local(destination).join("d")).unwrap();
+        fs::create_dir_all(allocation.local_path(destination).join("d")).unwrap();
         ["d/old", "d/kept"]
             .iter()
-            .for_each(|path| fs::write(allocation.local(destination).join(path), "kept").unwrap());
-        let fetched = allocation.fetch(&allocation.artifact(&server.url("/a.tgz"), destination, &[])).await;
-        let read = |path| fs::read_to_string(allocation.local(destination).join(path)).unwrap_or_default();
-        results.push((fetched, ["d/link", "d/old", "d/kept", "e/f"].map(read).join(" ")));
+            .for_each(|path| fs::write(allocation.local_path(destination).join(path), "kept").unwrap());
+        let result = allocation.fetch(&allocation.artifact(&server.url("/a.tgz"), destination, &[])).await;
+        let read = |path| fs::read_to_string(allocation.local_path(destination).join(path)).unwrap_or_default();
+        results.push((result, ["d/link", "d/old", "d/kept", "e/f"].map(read).join(" ")));
     }
-    rustix::mount::unmount(&memory, rustix::mount::UnmountFlags::DETACH).unwrap();
+    rustix::mount::unmount(&tmpfs_dir, rustix::mount::UnmountFlags::DETACH).unwrap();
     assert_eq!(results, vec![(Ok(()), "new replaced kept f".to_owned()); 2]);
     allocation
         .assert_rejects(&allocation.artifact(&server.url("/clash.tgz"), "disk", &[]), "where there is a directory")
@@ -159,10 +172,10 @@ async fn an_archive_is_merged_into_its_destination_also_on_another_file_system()
 }
 
 #[tokio::test]
-async fn checksums_cover_the_download() {
-    let allocation = Allocation::new();
-    let sum = Digest::of(b"abc").hex();
-    let server = HttpServer::files([
+async fn verifies_checksums() {
+    let allocation = TestAlloc::new();
+    let sum = Digest::compute(b"abc").hex();
+    let server = HttpServer::with_files([
         ("/f", b"abc".to_vec()),
         ("/SUMS", format!("{}  g\r\n{sum}  f\r\n", "0".repeat(64)).into_bytes()),
         ("/g", b"abc".to_vec()),
@@ -171,7 +184,7 @@ async fn checksums_cover_the_download() {
     for checksum in
         [&sha256, &sum, &list, "md5:900150983cd24fb0d6963f7d28e17f72", "sha1:a9993e364706816aba3e25717850c26c9cd0d89d"]
     {
-        allocation.get(&server.url("/f"), "", &[("checksum", checksum)]).await;
+        allocation.fetch_ok(&server.url("/f"), "", &[("checksum", checksum)]).await;
     }
     for checksum in [format!("sha512:{}", "0".repeat(128)), list] {
         allocation
@@ -184,9 +197,9 @@ async fn checksums_cover_the_download() {
 }
 
 #[tokio::test]
-async fn headers_and_passwords_go_to_the_sources_origin_alone() {
-    let (allocation, other) = (Allocation::new(), HttpServer::files([("/f", b"there".to_vec())]));
-    let target = other.url("/f");
+async fn headers_and_passwords_are_sent_only_to_the_source_origin() {
+    let (allocation, other_server) = (TestAlloc::new(), HttpServer::with_files([("/f", b"there".to_vec())]));
+    let target = other_server.url("/f");
     let server = HttpServer::new(move |request, stream| match request.path.as_str() {
         "/f" => reply(stream, 302, "Location: /next\r\n", b""),
         "/next" => reply(stream, 307, &format!("Location: {target}\r\n"), b""),
@@ -199,8 +212,8 @@ async fn headers_and_passwords_go_to_the_sources_origin_alone() {
     for request in server.requests() {
         assert_eq!((request.header("x-token"), request.header("authorization")), ("hunter2", "Basic bWU6aHVudGVyMg=="));
     }
-    let elsewhere = format!("{:?}", other.requests());
-    assert!(!elsewhere.contains("hunter2") && !elsewhere.contains("authorization"), "{elsewhere}");
+    let other_requests = format!("{:?}", other_server.requests());
+    assert!(!other_requests.contains("hunter2") && !other_requests.contains("authorization"), "{other_requests}");
     artifact.source = artifact.source.replace("/f?", "/loop?");
     allocation.assert_rejects(&artifact, "stopped after 10 redirects").await;
     artifact.headers.insert("X-Token".into(), "hunter2\r\nOther: x".into());
@@ -226,8 +239,8 @@ fn misbehaving_server() -> HttpServer {
 }
 
 #[tokio::test]
-async fn a_download_that_hangs_has_no_end_or_is_cut_off_fails_and_leaves_nothing() {
-    let (mut allocation, server) = (Allocation::new(), misbehaving_server());
+async fn stalled_endless_or_truncated_download_fails_and_leaves_no_files() {
+    let (mut allocation, server) = (TestAlloc::new(), misbehaving_server());
     allocation.config.http_max_size = 1 << 20;
     for (path, reason) in
         [("/endless", "larger than 1048576 bytes"), ("/huge", "http_max_size"), ("/cut", "the connection was lost")]
@@ -248,8 +261,8 @@ async fn a_download_that_hangs_has_no_end_or_is_cut_off_fails_and_leaves_nothing
 }
 
 #[tokio::test]
-async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothing() {
-    let allocation = Allocation::new();
+async fn slow_download_reports_progress_and_cleans_up_when_cancelled() {
+    let allocation = TestAlloc::new();
     let server = HttpServer::new(|_, stream| {
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 5000000\r\n\r\n")?;
         loop {
@@ -260,67 +273,78 @@ async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothi
     let (sender, mut reports) = tokio::sync::mpsc::channel(8);
     let artifact = allocation.artifact(&server.url("/slow"), "new", &[]);
     tokio::select! {
-        ended = fetch_with(HELPER.as_ref(), &artifact, &allocation.config, |progress| sender.try_send(progress).unwrap()) => panic!("{ended:?}"),
+        result = fetch_with_helper(HELPER.as_ref(), &artifact, &allocation.config, |progress| sender.try_send(progress).unwrap()) => panic!("{result:?}"),
         report = reports.recv() => assert_eq!(report.unwrap().to_string(), "0.0 of 5.0 MB"),
     }
-    let cleaned = async {
+    let staging_removed = async {
         while allocation.has_staging() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, cleaned).await.unwrap();
-    assert!(!allocation.local("new").exists());
+    tokio::time::timeout(TIMEOUT, staging_removed).await.unwrap();
+    assert!(!allocation.local_path("new").exists());
 }
 
 #[tokio::test]
-async fn archives_that_expand_without_bound_or_lead_outside_are_rejected() {
-    let mut allocation = Allocation::new();
+async fn rejects_decompression_bombs_and_escaping_archives() {
+    let mut allocation = TestAlloc::new();
     (allocation.config.decompression_size_limit, allocation.config.decompression_file_count_limit) = (1 << 20, 5);
     let outside = allocation.temp_dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
     let zeros = vec![0; 4 << 20];
     let mut zip = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
     zip.start_file("..\\outside\\x", zip::write::SimpleFileOptions::default()).unwrap();
-    let through = Layer::new().symlink("a", outside.to_str().unwrap()).file("a/x", b"x");
+    let through_symlink = LayerBuilder::new().symlink("a", outside.to_str().unwrap()).file("a/x", b"x");
     for (name, bytes, reason) in [
-        ("/a.tgz", Layer::new().file("big", &zeros).gzip(), "decompression_size_limit"),
+        ("/a.tgz", LayerBuilder::new().file("big", &zeros).gzip(), "decompression_size_limit"),
         ("/a.gz", gzip(&zeros), "decompression_size_limit"),
-        ("/a.tgz", gzip(&[Layer::new().file("a", b"x").tar(), zeros.clone()].concat()), "decompression_size_limit"),
-        ("/a.tgz", Layer::new().file("a/b/c/d/e/f", b"x").gzip(), "too many files: 6 > 5"),
-        ("/a.tgz", Layer::new().file("../x", b"x").gzip(), "escapes the artifact"),
-        ("/a.zip", zip.finish().unwrap().into_inner(), "escapes the artifact"),
-        ("/a.tgz", Layer::new().symlink("a", "/etc").gzip(), "resolves outside of sandbox"),
-        ("/a.tgz", Layer::new().symlink("d/a", "../..").gzip(), "resolves outside of sandbox"),
-        ("/a.tgz", Layer::new().symlink("d/up", "..").symlink("a", "d/up/..").gzip(), "resolves outside of sandbox"),
-        ("/a.tgz", through.gzip(), "its parent is a symbolic link"),
         (
             "/a.tgz",
-            Layer::new().link("a", "/etc/passwd").gzip(),
+            gzip(&[LayerBuilder::new().file("a", b"x").tar(), zeros.clone()].concat()),
+            "decompression_size_limit",
+        ),
+        ("/a.tgz", LayerBuilder::new().file("a/b/c/d/e/f", b"x").gzip(), "too many files: 6 > 5"),
+        ("/a.tgz", LayerBuilder::new().file("../x", b"x").gzip(), "escapes the artifact"),
+        ("/a.zip", zip.finish().unwrap().into_inner(), "escapes the artifact"),
+        ("/a.tgz", LayerBuilder::new().symlink("a", "/etc").gzip(), "resolves outside of sandbox"),
+        ("/a.tgz", LayerBuilder::new().symlink("d/a", "../..").gzip(), "resolves outside of sandbox"),
+        (
+            "/a.tgz",
+            LayerBuilder::new().symlink("d/up", "..").symlink("a", "d/up/..").gzip(),
+            "resolves outside of sandbox",
+        ),
+        ("/a.tgz", through_symlink.gzip(), "its parent is a symbolic link"),
+        (
+            "/a.tgz",
+            LayerBuilder::new().hard_link("a", "/etc/passwd").gzip(),
             "hard link to something other than a file in the archive",
         ),
-        ("/a.tgz", Layer::new().device("null", 1, 3).gzip(), "a device or a pipe"),
-        ("/a.tgz", Layer::new().file("a", b"x").gzip().split_last().unwrap().1.to_vec(), "cannot be unpacked"),
+        ("/a.tgz", LayerBuilder::new().device("null", 1, 3).gzip(), "a device or a pipe"),
+        ("/a.tgz", LayerBuilder::new().file("a", b"x").gzip().split_last().unwrap().1.to_vec(), "cannot be unpacked"),
     ] {
         allocation
-            .assert_rejects(&allocation.artifact(&HttpServer::files([(name, bytes)]).url(name), "new", &[]), reason)
+            .assert_rejects(
+                &allocation.artifact(&HttpServer::with_files([(name, bytes)]).url(name), "new", &[]),
+                reason,
+            )
             .await;
     }
 }
 
 #[tokio::test]
-async fn a_destination_stays_in_the_allocation_whatever_links_a_task_has_made() {
-    let (allocation, server) = (Allocation::new(), HttpServer::files([("/f", b"x".to_vec())]));
+async fn destination_cannot_escape_the_allocation_through_symlinks() {
+    let (allocation, server) = (TestAlloc::new(), HttpServer::with_files([("/f", b"x".to_vec())]));
     let outside = allocation.temp_dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
-    symlink(&outside, allocation.local("absolute")).unwrap();
-    symlink("../../../outside", allocation.local("relative")).unwrap();
-    symlink("../..", allocation.local("around")).unwrap();
+    symlink(&outside, allocation.local_path("absolute")).unwrap();
+    symlink("../../../outside", allocation.local_path("relative")).unwrap();
+    symlink("../..", allocation.local_path("around")).unwrap();
     for destination in ["absolute", "around", "relative/below", "../../../outside", outside.to_str().unwrap()] {
         allocation
             .assert_rejects(&allocation.artifact(&server.url("/f"), destination, &[]), "escapes alloc directory")
             .await;
     }
-    symlink(outside.join("f"), allocation.local("f")).unwrap();
-    allocation.get(&server.url("/f"), "", &[]).await;
-    assert!(!allocation.local("f").is_symlink() && !outside.join("f").exists());
+    symlink(outside.join("f"), allocation.local_path("f")).unwrap();
+    allocation.fetch_ok(&server.url("/f"), "", &[]).await;
+    assert!(!allocation.local_path("f").is_symlink() && !outside.join("f").exists());
 }

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::build::{self, GZIP, Layer, image};
-use crate::pull::Registry;
+use crate::build::{self, GZIP_MEDIA_TYPE, LayerBuilder, build_image};
+use crate::pull::LocalRegistry;
 use crate::support::{TestStore, run};
 
 #[tokio::test]
@@ -18,7 +18,7 @@ async fn bench_a_large_image() {
     let mut seed = 1_u64;
     let mut file = vec![0_u8; 256 << 10];
     let layers = (0..5).map(|layer| {
-        let mut builder = Layer::new();
+        let mut builder = LayerBuilder::new();
         for number in 0..megabytes * 4 / 5 {
             for (index, byte) in file.iter_mut().enumerate() {
                 if index % 8 < 4 {
@@ -30,15 +30,15 @@ async fn bench_a_large_image() {
         }
         builder.gzip()
     });
-    let built = image(layers.collect(), GZIP, json!({}));
-    let layout = build::layout(&fixture.path("layout"), &built, "1");
-    let registry = Registry::new(fixture.temp_dir.path(), None);
+    let built_image = build_image(layers.collect(), GZIP_MEDIA_TYPE, json!({}));
+    let layout = build::write_layout(&fixture.path("layout"), &built_image, "1");
+    let registry = LocalRegistry::new(fixture.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "large:1");
-    let (copied, bundle) = (fixture.path("copied"), fixture.path("bundle"));
+    let (skopeo_copy, bundle) = (fixture.path("copied"), fixture.path("bundle"));
     let started_at = Instant::now();
-    let (from, to) = (format!("docker://{name}"), format!("oci:{}:1", copied.display()));
+    let (from, to) = (format!("docker://{name}"), format!("oci:{}:1", skopeo_copy.display()));
     run("skopeo", &["copy", "--insecure-policy", "--src-tls-verify=false", &from, &to]);
-    run("umoci", &["unpack", "--image", &format!("{}:1", copied.display()), bundle.to_str().unwrap()]);
+    run("umoci", &["unpack", "--image", &format!("{}:1", skopeo_copy.display()), bundle.to_str().unwrap()]);
     let baseline_seconds = started_at.elapsed().as_secs_f64();
     let started_at = Instant::now();
     fixture.pull(&name).await.unwrap();

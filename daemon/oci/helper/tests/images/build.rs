@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use tar::{EntryType, Header};
 
 /// A layer builder.
-pub struct Layer(pub tar::Builder<Vec<u8>>);
+pub struct LayerBuilder(pub tar::Builder<Vec<u8>>);
 
-impl Layer {
+impl LayerBuilder {
     pub fn new() -> Self {
         Self(tar::Builder::new(Vec::new()))
     }
@@ -28,7 +28,7 @@ impl Layer {
     }
 
     /// Writes an entry without validating its name, which may have up to 100 bytes.
-    fn raw(mut self, mut header: Header, name: &str, link: &str, content: &[u8]) -> Self {
+    fn append_raw(mut self, mut header: Header, name: &str, link: &str, content: &[u8]) -> Self {
         let old = header.as_old_mut();
         old.name[..name.len()].copy_from_slice(name.as_bytes());
         old.linkname[..link.len()].copy_from_slice(link.as_bytes());
@@ -38,43 +38,43 @@ impl Layer {
     }
 
     pub fn file(self, name: &str, content: &[u8]) -> Self {
-        self.raw(Self::header(EntryType::Regular, content.len() as u64), name, "", content)
+        self.append_raw(Self::header(EntryType::Regular, content.len() as u64), name, "", content)
     }
 
     /// Adds a file that only `user` may write and `group` may read.
-    pub fn owned(self, name: &str, (user, group): (u64, u64), content: &[u8]) -> Self {
+    pub fn file_with_owner(self, name: &str, (user, group): (u64, u64), content: &[u8]) -> Self {
         let mut header = Self::header(EntryType::Regular, content.len() as u64);
         header.set_mode(0o640);
         header.set_uid(user);
         header.set_gid(group);
-        self.raw(header, name, "", content)
+        self.append_raw(header, name, "", content)
     }
 
     pub fn directory(self, name: &str) -> Self {
-        self.raw(Self::header(EntryType::Directory, 0), name, "", &[])
+        self.append_raw(Self::header(EntryType::Directory, 0), name, "", &[])
     }
 
     pub fn symlink(self, name: &str, target: &str) -> Self {
-        self.raw(Self::header(EntryType::Symlink, 0), name, target, &[])
+        self.append_raw(Self::header(EntryType::Symlink, 0), name, target, &[])
     }
 
-    pub fn link(self, name: &str, target: &str) -> Self {
-        self.raw(Self::header(EntryType::Link, 0), name, target, &[])
+    pub fn hard_link(self, name: &str, target: &str) -> Self {
+        self.append_raw(Self::header(EntryType::Link, 0), name, target, &[])
     }
 
     pub fn device(self, name: &str, major: u32, minor: u32) -> Self {
         let mut header = Self::header(EntryType::Char, 0);
         header.set_device_major(major).unwrap();
         header.set_device_minor(minor).unwrap();
-        self.raw(header, name, "", &[])
+        self.append_raw(header, name, "", &[])
     }
 
     pub fn fifo(self, name: &str) -> Self {
-        self.raw(Self::header(EntryType::Fifo, 0), name, "", &[])
+        self.append_raw(Self::header(EntryType::Fifo, 0), name, "", &[])
     }
 
     /// Sets an extended attribute on the next entry.
-    pub fn attribute(mut self, name: &str, value: &[u8]) -> Self {
+    pub fn xattr(mut self, name: &str, value: &[u8]) -> Self {
         let key = format!("SCHILY.xattr.{name}");
         self.0.append_pax_extensions([(key.as_str(), value)]).unwrap();
         self
@@ -103,36 +103,35 @@ pub struct BuiltImage {
 }
 
 /// The media type of gzipped layers.
-pub const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+pub const GZIP_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
 /// Builds an image whose layers have the given media type.
-pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> BuiltImage {
+pub fn build_image(layers: Vec<Vec<u8>>, media_type: &str, config: Value) -> BuiltImage {
     let config = json!({"architecture": "amd64", "os": "linux", "config": config,
-        "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>()}});
+        "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| Digest::compute(layer)).collect::<Vec<_>>()}});
     let config = config.to_string().into_bytes();
-    let descriptor =
-        |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
+    let descriptor = |media_type: &str, bytes: &[u8]| json!({"mediaType": media_type, "digest": Digest::compute(bytes), "size": bytes.len()});
     let manifest = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": descriptor("application/vnd.oci.image.config.v1+json", &config),
-        "layers": layers.iter().map(|layer| descriptor(kind, layer)).collect::<Vec<_>>()});
+        "layers": layers.iter().map(|layer| descriptor(media_type, layer)).collect::<Vec<_>>()});
     BuiltImage { config, manifest: manifest.to_string().into_bytes(), layers }
 }
 
 /// An image of one gzipped layer.
-pub fn single_layer_image(layer: Layer) -> BuiltImage {
-    image(vec![layer.gzip()], GZIP, json!({"Cmd": ["/bin/true"]}))
+pub fn single_layer_image(layer: LayerBuilder) -> BuiltImage {
+    build_image(vec![layer.gzip()], GZIP_MEDIA_TYPE, json!({"Cmd": ["/bin/true"]}))
 }
 
 /// Writes an image as an OCI layout with a tag.
-pub fn layout(directory: &Path, built: &BuiltImage, tag: &str) -> PathBuf {
+pub fn write_layout(directory: &Path, image: &BuiltImage, tag: &str) -> PathBuf {
     let blobs = directory.join("blobs/sha256");
     fs::create_dir_all(&blobs).unwrap();
     fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
-    for bytes in built.layers.iter().chain([&built.config, &built.manifest]) {
-        fs::write(blobs.join(Digest::of(bytes).hex()), bytes).unwrap();
+    for bytes in image.layers.iter().chain([&image.config, &image.manifest]) {
+        fs::write(blobs.join(Digest::compute(bytes).hex()), bytes).unwrap();
     }
     let index = json!({"schemaVersion": 2, "manifests": [{"mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "digest": Digest::of(&built.manifest), "size": built.manifest.len(),
+        "digest": Digest::compute(&image.manifest), "size": image.manifest.len(),
         "annotations": {"org.opencontainers.image.ref.name": tag}}]});
     fs::write(directory.join("index.json"), index.to_string()).unwrap();
     directory.to_owned()

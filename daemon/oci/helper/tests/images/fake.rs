@@ -30,7 +30,7 @@ pub enum Response {
 
 pub struct FakeRegistry {
     pub address: SocketAddr,
-    shared: Arc<Mutex<FakeState>>,
+    state: Arc<Mutex<FakeState>>,
 }
 
 #[derive(Default)]
@@ -42,51 +42,51 @@ struct FakeState {
 impl FakeRegistry {
     pub fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, shared) = (listener.local_addr().unwrap(), Arc::<Mutex<FakeState>>::default());
-        shared.lock().unwrap().responses.insert("/v2/".to_owned(), Response::Bytes(b"{}".to_vec()));
-        let server_state = Arc::clone(&shared);
+        let (address, state) = (listener.local_addr().unwrap(), Arc::<Mutex<FakeState>>::default());
+        state.lock().unwrap().responses.insert("/v2/".to_owned(), Response::Bytes(b"{}".to_vec()));
+        let server_state = Arc::clone(&state);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let shared = Arc::clone(&server_state);
+                let state = Arc::clone(&server_state);
                 // Broken connections are expected in these tests.
-                std::thread::spawn(move || drop(serve(stream.unwrap(), &shared)));
+                std::thread::spawn(move || drop(serve(stream.unwrap(), &state)));
             }
         });
-        Self { address, shared }
+        Self { address, state }
     }
 
     pub fn set_response(&self, path: &str, response: Response) {
-        self.shared.lock().unwrap().responses.insert(path.to_owned(), response);
+        self.state.lock().unwrap().responses.insert(path.to_owned(), response);
     }
 
     /// Serves an image and returns its name.
-    pub fn put(&self, repository: &str, built: &BuiltImage) -> String {
-        for bytes in built.layers.iter().chain([&built.config]) {
-            self.set_response(&blob(repository, bytes), Response::Bytes(bytes.clone()));
+    pub fn add_image(&self, repository: &str, image: &BuiltImage) -> String {
+        for bytes in image.layers.iter().chain([&image.config]) {
+            self.set_response(&blob_path(repository, bytes), Response::Bytes(bytes.clone()));
         }
-        for name in ["1".to_owned(), Digest::of(&built.manifest).to_string()] {
-            self.set_response(&format!("/v2/{repository}/manifests/{name}"), Response::Bytes(built.manifest.clone()));
+        for name in ["1".to_owned(), Digest::compute(&image.manifest).to_string()] {
+            self.set_response(&format!("/v2/{repository}/manifests/{name}"), Response::Bytes(image.manifest.clone()));
         }
         format!("{}/{repository}:1", self.address)
     }
 
     /// Returns the number of requests for a path.
-    pub fn requests(&self, path: &str) -> usize {
-        self.shared.lock().unwrap().requests.iter().filter(|(requested, _)| requested == path).count()
+    pub fn request_count(&self, path: &str) -> usize {
+        self.state.lock().unwrap().requests.iter().filter(|(requested, _)| requested == path).count()
     }
 
     /// Returns all headers received so far.
     pub fn headers(&self) -> Vec<String> {
-        self.shared.lock().unwrap().requests.iter().flat_map(|(_, headers)| headers.clone()).collect()
+        self.state.lock().unwrap().requests.iter().flat_map(|(_, headers)| headers.clone()).collect()
     }
 }
 
 /// Returns a blob's URL path.
-pub fn blob(repository: &str, bytes: &[u8]) -> String {
-    format!("/v2/{repository}/blobs/{}", Digest::of(bytes))
+pub fn blob_path(repository: &str, bytes: &[u8]) -> String {
+    format!("/v2/{repository}/blobs/{}", Digest::compute(bytes))
 }
 
-fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
+fn serve(stream: TcpStream, state: &Mutex<FakeState>) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut writer = stream;
     loop {
@@ -111,36 +111,39 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
             value.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse::<usize>().ok()
         });
         let response = {
-            let mut shared = shared.lock().unwrap();
+            let mut state = state.lock().unwrap();
             let requested = if is_head { format!("HEAD {path}") } else { path.clone() };
-            shared.requests.push((requested, headers.clone()));
-            let response = shared.responses.get(&path).cloned().unwrap_or(Response::Status(404, "{}"));
-            if let Some(Response::Disconnecting { times, .. }) = shared.responses.get_mut(&path) {
+            state.requests.push((requested, headers.clone()));
+            let response = state.responses.get(&path).cloned().unwrap_or(Response::Status(404, "{}"));
+            if let Some(Response::Disconnecting { times, .. }) = state.responses.get_mut(&path) {
                 *times = times.saturating_sub(1);
             }
             response
         };
         if is_head && let Response::Bytes(bytes) = &response {
-            write!(writer, "HTTP/1.1 200 OK\r\nDocker-Content-Digest: {}\r\n\r\n", Digest::of(bytes))?;
+            write!(writer, "HTTP/1.1 200 OK\r\nDocker-Content-Digest: {}\r\n\r\n", Digest::compute(bytes))?;
             continue;
         }
-        let head = |status: &str, length: usize| format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n");
+        let response_head =
+            |status: &str, length: usize| format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n");
         match response {
             Response::Bytes(bytes) => send_range(&mut writer, &bytes, offset)?,
-            Response::Status(status, text) => write!(writer, "{}{text}", head(&format!("{status} no"), text.len()))?,
+            Response::Status(status, text) => {
+                write!(writer, "{}{text}", response_head(&format!("{status} no"), text.len()))?
+            }
             Response::Disconnecting { bytes, times: 0, .. } => send_range(&mut writer, &bytes, offset)?,
             Response::Disconnecting { bytes, after, .. } => {
-                writer.write_all(head("200 OK", bytes.len()).as_bytes())?;
+                writer.write_all(response_head("200 OK", bytes.len()).as_bytes())?;
                 writer.write_all(&bytes[..after])?;
                 return Ok(());
             }
             Response::Hanging(length) => {
-                writer.write_all(head("200 OK", length).as_bytes())?;
+                writer.write_all(response_head("200 OK", length).as_bytes())?;
                 // Hang until the client disconnects.
                 reader.read_to_end(&mut Vec::new())?;
             }
-            Response::Redirect(to) => {
-                write!(writer, "HTTP/1.1 307 there\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n")?;
+            Response::Redirect(location) => {
+                write!(writer, "HTTP/1.1 307 there\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n")?;
             }
             Response::Endless => {
                 writer.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;

@@ -7,155 +7,158 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nomadd_oci::Limits;
-use nomadd_oci::root::{self, Layering};
+use nomadd_oci::rootfs::{self, Layering};
 use serde_json::json;
 
-use crate::build::{BuiltImage, GZIP, Layer, gzip, image, single_layer_image};
-use crate::fake::{FakeRegistry, Response, blob};
+use crate::build::{BuiltImage, GZIP_MEDIA_TYPE, LayerBuilder, build_image, gzip, single_layer_image};
+use crate::fake::{FakeRegistry, Response, blob_path};
 use crate::support::{PullOptions, TestStore, error_message};
 
 /// A file outside the store that must not change.
-struct Outside(PathBuf);
+struct SentinelFile(PathBuf);
 
-impl Outside {
+impl SentinelFile {
     fn new(fixture: &TestStore) -> Self {
         let path = fixture.path("outside");
         fs::write(&path, "mine").unwrap();
         Self(path)
     }
 
-    fn assert_unharmed(&self) {
+    fn assert_unchanged(&self) {
         assert_eq!(fs::read_to_string(&self.0).unwrap(), "mine");
     }
 }
 
-async fn assert_layer_rejected(layer: Layer, expected: &str) {
+async fn assert_layer_rejected(layer: LayerBuilder, expected: &str) {
     assert_image_rejected(&single_layer_image(layer), Limits::default(), expected).await;
 }
 
-async fn assert_image_rejected(built: &BuiltImage, limits: Limits, expected: &str) {
+async fn assert_image_rejected(built_image: &BuiltImage, limits: Limits, expected: &str) {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let outside = Outside::new(&fixture);
-    let mut options = PullOptions::new(fake.put("bad", built));
+    let sentinel = SentinelFile::new(&fixture);
+    let mut options = PullOptions::new(fake.add_image("bad", built_image));
     options.limits = Limits { min_free_bytes: 0, ..limits };
     let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains(expected), "{expected}: {reason}");
     assert!(!reason.contains('\n'), "one line: {reason:?}");
-    fixture.assert_no_trace();
-    outside.assert_unharmed();
+    fixture.assert_no_leftovers();
+    sentinel.assert_unchanged();
 }
 
 #[tokio::test]
 async fn paths_that_escape_the_image_are_rejected() {
     assert_layer_rejected(
-        Layer::new().file("../outside", b"x"),
+        LayerBuilder::new().file("../outside", b"x"),
         "\"../outside\" is rejected: its path escapes the image",
     )
     .await;
-    assert_layer_rejected(Layer::new().file("a/../../outside", b"x"), "escapes the image").await;
-    assert_layer_rejected(Layer::new().directory("a").link("a/x", "../../outside"), "escapes the image").await;
+    assert_layer_rejected(LayerBuilder::new().file("a/../../outside", b"x"), "escapes the image").await;
+    assert_layer_rejected(LayerBuilder::new().directory("a").hard_link("a/x", "../../outside"), "escapes the image")
+        .await;
     assert_layer_rejected(
-        Layer::new().link("x", "etc/shadow"),
+        LayerBuilder::new().hard_link("x", "etc/shadow"),
         "a hard link to \"/etc/shadow\", which the layer does not have",
     )
     .await;
-    assert_layer_rejected(Layer::new().file(".wh...", b""), "it is a whiteout without a valid name").await;
+    assert_layer_rejected(LayerBuilder::new().file(".wh...", b""), "it is a whiteout without a valid name").await;
 }
 
 #[tokio::test]
 async fn overlayfs_attributes_and_invalid_layers_are_rejected() {
-    let redirect = Layer::new().attribute("trusted.overlay.redirect", b"/etc").directory("a");
+    let redirect = LayerBuilder::new().xattr("trusted.overlay.redirect", b"/etc").directory("a");
     assert_layer_rejected(redirect, "reserved for overlayfs").await;
-    assert_layer_rejected(Layer::new().file("a", b"x").file("a/b", b"x"), "its parent is a file").await;
-    let nothing = image(vec![b"this is no archive at all".to_vec()], GZIP, json!({}));
-    assert_image_rejected(&nothing, Limits::default(), "it is damaged or truncated").await;
-    let wasm = image(vec![Layer::new().tar()], "application/wasm", json!({}));
+    assert_layer_rejected(LayerBuilder::new().file("a", b"x").file("a/b", b"x"), "its parent is a file").await;
+    let not_an_archive = build_image(vec![b"this is no archive at all".to_vec()], GZIP_MEDIA_TYPE, json!({}));
+    assert_image_rejected(&not_an_archive, Limits::default(), "it is damaged or truncated").await;
+    let wasm = build_image(vec![LayerBuilder::new().tar()], "application/wasm", json!({}));
     assert_image_rejected(&wasm, Limits::default(), "has the unsupported media type \"application/wasm\"").await;
-    let tar = Layer::new().file("a", &[7; 4000]).tar();
-    let cut = image(vec![gzip(&tar[..1500])], GZIP, json!({}));
-    assert_image_rejected(&cut, Limits::default(), "it is damaged or truncated").await;
-    let half = gzip(&tar);
-    let half = image(vec![half[..half.len() / 2].to_vec()], GZIP, json!({}));
-    assert_image_rejected(&half, Limits::default(), "it is damaged or truncated").await;
+    let tar = LayerBuilder::new().file("a", &[7; 4000]).tar();
+    let truncated_tar = build_image(vec![gzip(&tar[..1500])], GZIP_MEDIA_TYPE, json!({}));
+    assert_image_rejected(&truncated_tar, Limits::default(), "it is damaged or truncated").await;
+    let truncated_gzip = gzip(&tar);
+    let truncated_gzip =
+        build_image(vec![truncated_gzip[..truncated_gzip.len() / 2].to_vec()], GZIP_MEDIA_TYPE, json!({}));
+    assert_image_rejected(&truncated_gzip, Limits::default(), "it is damaged or truncated").await;
 }
 
 #[tokio::test]
 async fn layers_that_would_fill_the_host_are_rejected() {
     // 64 MB of zeros compress to a few kilobytes.
-    let bomb = single_layer_image(Layer::new().file("zeros", &vec![0; 64 << 20]));
-    let limits = Limits { layer_bytes: 10 << 20, ..Limits::default() };
+    let bomb = single_layer_image(LayerBuilder::new().file("zeros", &vec![0; 64 << 20]));
+    let limits = Limits { max_layer_bytes: 10 << 20, ..Limits::default() };
     assert_image_rejected(&bomb, limits, "with it the layer is larger than 10 MB unpacked").await;
-    let mut many = Layer::new();
+    let mut many_files = LayerBuilder::new();
     for number in 0..2000 {
-        many = many.file(&format!("f{number}"), b"");
+        many_files = many_files.file(&format!("f{number}"), b"");
     }
-    let limits = Limits { layer_entries: 1000, ..Limits::default() };
-    assert_image_rejected(&single_layer_image(many), limits, "it has more than 1000 files").await;
-    let mut nested = Layer::new();
+    let limits = Limits { max_layer_entries: 1000, ..Limits::default() };
+    assert_image_rejected(&single_layer_image(many_files), limits, "it has more than 1000 files").await;
+    let mut nested = LayerBuilder::new();
     for number in 0..30 {
         nested = nested.file(&format!("{number}/{}f", "d/".repeat(40)), b"");
     }
     assert_image_rejected(&single_layer_image(nested), limits, "it has more than 1000 files").await;
-    assert!(Limits::default().layer_entries < 1_000_000, "the default limit is below a million entries");
-    let deep = Layer::new().file(&"d/".repeat(45), b"");
+    assert!(Limits::default().max_layer_entries < 1_000_000, "the default limit is below a million entries");
+    let deep = LayerBuilder::new().file(&"d/".repeat(45), b"");
     assert_image_rejected(
         &single_layer_image(deep),
-        Limits { layers: 0, ..Limits::default() },
+        Limits { max_layers: 0, ..Limits::default() },
         "it has 1 layers; the limit is 0",
     )
     .await;
-    let empty = image(vec![gzip(&vec![0_u8; 1 << 20]); 1], GZIP, json!({}));
+    let empty = build_image(vec![gzip(&vec![0_u8; 1 << 20]); 1], GZIP_MEDIA_TYPE, json!({}));
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    fixture.pull(&fake.put("empty", &empty)).await.expect("an empty layer is valid");
+    fixture.pull(&fake.add_image("empty", &empty)).await.expect("an empty layer is valid");
 }
 
 #[tokio::test]
-async fn a_file_with_many_names_stays_one_file_in_a_copy() {
+async fn copy_preserves_hard_links() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let mut layer = Layer::new().directory("a").file("a/large", &vec![7; 6 << 20]);
+    let mut layer = LayerBuilder::new().directory("a").file("a/large", &vec![7; 6 << 20]);
     for number in 0..200 {
-        layer = layer.link(&format!("a/l{number}"), "a/large");
+        layer = layer.hard_link(&format!("a/l{number}"), "a/large");
     }
-    let manifest = fixture.pull(&fake.put("links", &single_layer_image(layer))).await.unwrap();
+    let manifest = fixture.pull(&fake.add_image("links", &single_layer_image(layer))).await.unwrap();
     let image = fixture.image(&manifest);
-    let rootfs = root::make(&fixture.store, "x", &image, fixture.puller.helper(), Layering::Copy).unwrap();
+    let rootfs = rootfs::create(&fixture.store, "x", &image, fixture.puller.helper(), Layering::Copy).unwrap();
     let link = fs::metadata(rootfs.path.join("a/l199")).unwrap();
     assert_eq!((link.nlink(), link.ino()), (201, fs::metadata(rootfs.path.join("a/large")).unwrap().ino()));
-    root::release(&fixture.store, "x").unwrap();
+    rootfs::release(&fixture.store, "x").unwrap();
 }
 
 #[tokio::test]
 async fn content_that_does_not_match_its_digest_is_rejected() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let (good, other) = (single_layer_image(Layer::new().file("a", b"good")), Layer::new().file("a", b"evil").gzip());
-    let name = fake.put("swapped", &good);
-    fake.set_response(&blob("swapped", &good.layers[0]), Response::Bytes(other));
+    let (good, tampered_layer) =
+        (single_layer_image(LayerBuilder::new().file("a", b"good")), LayerBuilder::new().file("a", b"evil").gzip());
+    let name = fake.add_image("swapped", &good);
+    fake.set_response(&blob_path("swapped", &good.layers[0]), Response::Bytes(tampered_layer));
     let mut options = PullOptions::new(&name);
     // A short blob counts as an interrupted download.
     options.idle_timeout = Duration::from_secs(3);
     let message = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(message.contains("its content has the digest sha256:") || message.contains("bytes"), "{message}");
-    fixture.assert_no_trace();
+    fixture.assert_no_leftovers();
 
-    let name = fake.put("config", &good);
-    fake.set_response(&blob("config", &good.config), Response::Bytes(vec![b'{'; good.config.len()]));
+    let name = fake.add_image("config", &good);
+    fake.set_response(&blob_path("config", &good.config), Response::Bytes(vec![b'{'; good.config.len()]));
     let message = error_message(fixture.pull(&name).await);
     assert!(message.contains("its configuration"), "{message}");
 
-    let digest = nomadd_oci::Digest::of(b"something else");
+    let digest = nomadd_oci::Digest::compute(b"something else");
     fake.set_response(&format!("/v2/config/manifests/{digest}"), Response::Bytes(good.manifest.clone()));
     let message = error_message(fixture.pull(&format!("{}/config@{digest}", fake.address)).await);
     assert!(message.contains("does not match the digest"), "{message}");
-    fixture.assert_no_trace();
+    fixture.assert_no_leftovers();
 }
 
 #[tokio::test]
 async fn links_devices_and_odd_names_stay_in_the_layer() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let outside = Outside::new(&fixture);
-    let absolute = outside.0.to_str().unwrap();
-    let dir = outside.0.parent().unwrap().to_str().unwrap();
-    let layer = Layer::new()
+    let sentinel = SentinelFile::new(&fixture);
+    let absolute = sentinel.0.to_str().unwrap();
+    let dir = sentinel.0.parent().unwrap().to_str().unwrap();
+    let layer = LayerBuilder::new()
         // A symlink that points outside the store, then a file, a whiteout and a directory through it.
         .symlink("out", dir)
         .directory(&dir[1..])
@@ -166,8 +169,8 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
         .device("disk", 8, 0)
         .fifo("pipe")
         .file("two\nlines", b"x");
-    let manifest = fixture.pull(&fake.put("odd", &single_layer_image(layer))).await.unwrap();
-    outside.assert_unharmed();
+    let manifest = fixture.pull(&fake.add_image("odd", &single_layer_image(layer))).await.unwrap();
+    sentinel.assert_unchanged();
     let layer = fixture.image(&manifest).directories[0].clone();
     assert_eq!(fs::read_to_string(layer.join("direct")).unwrap(), "theirs");
     assert_eq!(fs::read_to_string(layer.join(&absolute[1..])).unwrap(), "theirs");
@@ -175,11 +178,17 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
 }
 
 #[tokio::test]
-async fn a_configuration_that_the_agent_would_not_read_is_rejected() {
-    let long = |length| image(vec![Layer::new().file("a", b"x").gzip()], GZIP, json!({"User": "x".repeat(length)}));
-    assert_image_rejected(&long(1 << 20), Limits::default(), "bytes is longer than 1 MB").await;
+async fn rejects_an_oversized_image_config() {
+    let image_with_config_size = |length| {
+        build_image(
+            vec![LayerBuilder::new().file("a", b"x").gzip()],
+            GZIP_MEDIA_TYPE,
+            json!({"User": "x".repeat(length)}),
+        )
+    };
+    assert_image_rejected(&image_with_config_size(1 << 20), Limits::default(), "bytes is longer than 1 MB").await;
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let manifest = fixture.pull(&fake.put("long", &long(1_000_000))).await.unwrap();
+    let manifest = fixture.pull(&fake.add_image("long", &image_with_config_size(1_000_000))).await.unwrap();
     assert_eq!(fixture.image(&manifest).config.user.len(), 1_000_000);
 }
 
@@ -189,52 +198,53 @@ async fn an_endless_manifest_fails_only_the_pull() {
     fake.set_response("/v2/endless/manifests/1", Response::Endless);
     let reason = error_message(fixture.pull(&format!("{}/endless:1", fake.address)).await);
     assert!(reason.contains("longer than the limit of 1 MB"), "{reason}");
-    fixture.assert_no_trace();
+    fixture.assert_no_leftovers();
 }
 
 #[tokio::test]
 async fn a_full_disk_fails_a_pull_and_a_retry_succeeds_after_space_is_freed() {
-    let (fixture, _mounted) = store_on_tmpfs(c"size=6m,mode=0755");
+    let (fixture, _mount_guard) = store_on_tmpfs(c"size=6m,mode=0755");
     let fake = FakeRegistry::new();
     let noise: Vec<u8> =
         (0..24_u64 << 20).map(|index| (index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
-    let mut options = PullOptions::new(fake.put("large", &single_layer_image(Layer::new().file("noise", &noise))));
+    let mut options =
+        PullOptions::new(fake.add_image("large", &single_layer_image(LayerBuilder::new().file("noise", &noise))));
     options.idle_timeout = Duration::from_secs(60);
     let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains("the disk of the image store is full"), "{reason}");
-    fixture.assert_no_trace();
-    fixture.pull(&fake.put("little", &single_layer_image(Layer::new().file("a", b"x")))).await.unwrap();
+    fixture.assert_no_leftovers();
+    fixture.pull(&fake.add_image("little", &single_layer_image(LayerBuilder::new().file("a", b"x")))).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_layer_of_many_small_files_leaves_inodes_to_the_host() {
-    let (fixture, _mounted) = store_on_tmpfs(c"size=64m,nr_inodes=2200,mode=0755");
+async fn pull_leaves_a_reserve_of_free_inodes() {
+    let (fixture, _mount_guard) = store_on_tmpfs(c"size=64m,nr_inodes=2200,mode=0755");
     let fake = FakeRegistry::new();
-    let mut many = Layer::new();
+    let mut many_files = LayerBuilder::new();
     // The files fit, but would leave less than a tenth of the inodes free.
     for number in 0..2100 {
-        many = many.file(&format!("f{number}"), b"");
+        many_files = many_files.file(&format!("f{number}"), b"");
     }
-    let mut options = PullOptions::new(fake.put("many", &single_layer_image(many)));
+    let mut options = PullOptions::new(fake.add_image("many", &single_layer_image(many_files)));
     options.limits.min_free_bytes = 4 << 20;
     let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains("or out of inodes"), "{reason}");
-    fixture.assert_no_trace();
+    fixture.assert_no_leftovers();
 }
 
 /// Creates a store on its own tmpfs.
-fn store_on_tmpfs(options: &CStr) -> (TestStore, Unmount) {
+fn store_on_tmpfs(options: &CStr) -> (TestStore, UnmountGuard) {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("disk");
     fs::create_dir(&disk).unwrap();
     rustix::mount::mount("tmpfs", &disk, "tmpfs", rustix::mount::MountFlags::empty(), Some(options)).unwrap();
-    let mounted = Unmount(disk.clone());
-    (TestStore::in_store(dir, &disk.join("images")), mounted)
+    let mount_guard = UnmountGuard(disk.clone());
+    (TestStore::with_store_path(dir, &disk.join("images")), mount_guard)
 }
 
-struct Unmount(PathBuf);
+struct UnmountGuard(PathBuf);
 
-impl Drop for Unmount {
+impl Drop for UnmountGuard {
     fn drop(&mut self) {
         rustix::mount::unmount(&self.0, rustix::mount::UnmountFlags::DETACH).unwrap();
     }

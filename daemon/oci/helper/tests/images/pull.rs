@@ -6,30 +6,30 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use nomadd_oci::root::{self, Layering};
+use nomadd_oci::rootfs::{self, Layering};
 use nomadd_oci::{Digest, Progress};
 use serde_json::json;
 
-use crate::build::{GZIP, Layer, image, single_layer_image};
+use crate::build::{GZIP_MEDIA_TYPE, LayerBuilder, build_image, single_layer_image};
 use crate::fake::FakeRegistry;
 use crate::support::{PullOptions, TIMEOUT, TestStore, describe_tree, error_message, run, write_script};
 
 /// Debian's registry on a free loopback port.
-pub struct Registry {
+pub struct LocalRegistry {
     child: Child,
     pub address: String,
 }
 
-impl Registry {
+impl LocalRegistry {
     pub fn new(temp_dir: &Path, tls: Option<(&Path, &Path)>) -> Self {
-        Self::with(temp_dir, tls, "")
+        Self::with_config(temp_dir, tls, "")
     }
 
     /// Starts the registry with `extra_config` appended to its configuration.
-    pub fn with(temp_dir: &Path, tls: Option<(&Path, &Path)>, extra_config: &str) -> Self {
+    pub fn with_config(temp_dir: &Path, tls: Option<(&Path, &Path)>, extra_config: &str) -> Self {
         // Ports below the ephemeral range cannot be taken by a connection between the check and the bind.
-        static NEXT: AtomicU16 = AtomicU16::new(19_000);
-        let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(19_000);
+        let mut ports = std::iter::repeat_with(|| NEXT_PORT.fetch_add(1, Ordering::Relaxed));
         let port = ports.find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap();
         let address = format!("127.0.0.1:{port}");
         let tls =
@@ -62,7 +62,7 @@ impl Registry {
     }
 }
 
-impl Drop for Registry {
+impl Drop for LocalRegistry {
     fn drop(&mut self) {
         // The registry holds no data worth a graceful stop.
         drop(self.child.kill());
@@ -71,7 +71,7 @@ impl Drop for Registry {
 }
 
 /// Builds a two-layer image with every file type. Returns the layout and the expected root file system.
-pub fn layout(temp_dir: &Path) -> (PathBuf, PathBuf) {
+pub fn build_umoci_layout(temp_dir: &Path) -> (PathBuf, PathBuf) {
     let (layout, bundle) = (temp_dir.join("layout"), temp_dir.join("bundle"));
     let image = format!("{}:1", layout.display());
     run("umoci", &["init", "--layout", layout.to_str().unwrap()]);
@@ -107,10 +107,10 @@ line'; touch -d @1000000000 etc/shadow; chmod 1777 run";
 }
 
 #[tokio::test]
-async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
+async fn pulled_rootfs_matches_what_umoci_unpacks() {
     let fixture = TestStore::new();
-    let (layout, expected) = layout(fixture.temp_dir.path());
-    let registry = Registry::new(fixture.temp_dir.path(), None);
+    let (layout, expected) = build_umoci_layout(fixture.temp_dir.path());
+    let registry = LocalRegistry::new(fixture.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
     let mut reported: Vec<Progress> = Vec::new();
     let manifest = fixture.pull_with(PullOptions::new(&name), |progress| reported.push(progress)).await.unwrap();
@@ -120,11 +120,11 @@ async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
     assert_eq!((image.config.cmd.as_slice(), image.config.user.as_str()), (&["/bin/sh".to_owned()][..], "33"));
     let expected = describe_tree(&expected);
     for layering in [Layering::Overlay, Layering::Copy] {
-        let rootfs = root::make(&fixture.store, "a.task", &image, fixture.puller.helper(), layering).unwrap();
+        let rootfs = rootfs::create(&fixture.store, "a.task", &image, fixture.puller.helper(), layering).unwrap();
         assert_eq!(rootfs.layering, layering);
         assert_eq!(describe_tree(&rootfs.path), expected);
         fs::write(rootfs.path.join("bin/new"), "x").unwrap();
-        root::release(&fixture.store, "a.task").unwrap();
+        rootfs::release(&fixture.store, "a.task").unwrap();
         assert!(!rootfs.path.exists());
     }
     assert!(!image.directories[0].join("bin/new").exists(), "layers are not modified");
@@ -136,53 +136,53 @@ async fn owners_capabilities_and_opaque_directories_match_the_layers() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     // A version 2 file capability with `cap_net_raw` effective.
     let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let first = Layer::new()
+    let first = LayerBuilder::new()
         .directory("etc")
-        .owned("etc/shadow", (33, 34), b"secret")
-        .attribute("security.capability", &capability)
+        .file_with_owner("etc/shadow", (33, 34), b"secret")
+        .xattr("security.capability", &capability)
         .file("ping", b"x")
         .directory("odd")
         .file("odd/one", b"1")
         .file("odd/two", b"2");
-    let second = Layer::new().directory("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
-    let built = image(vec![first.gzip(), second.gzip()], GZIP, json!({}));
-    let manifest = fixture.pull(&fake.put("layers", &built)).await.unwrap();
+    let second = LayerBuilder::new().directory("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
+    let built_image = build_image(vec![first.gzip(), second.gzip()], GZIP_MEDIA_TYPE, json!({}));
+    let manifest = fixture.pull(&fake.add_image("layers", &built_image)).await.unwrap();
     for layering in [Layering::Overlay, Layering::Copy] {
         let rootfs =
-            root::make(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
+            rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
         assert_eq!(rootfs.layering, layering);
         let files = describe_tree(&rootfs.path);
         assert!(files["etc/shadow"].starts_with("100640 33:34 "), "{files:#?}");
         assert!(files["ping"].ends_with(&format!(" capability {capability:?}")), "{files:#?}");
         let names: Vec<&str> = files.keys().map(String::as_str).filter(|name| name.starts_with("odd/")).collect();
         assert_eq!(names, ["odd/three"], "{layering:?}");
-        root::release(&fixture.store, "x").unwrap();
+        rootfs::release(&fixture.store, "x").unwrap();
     }
 }
 
 #[tokio::test]
 async fn an_image_with_a_repeated_layer_is_mounted_as_an_overlay() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let twice = Layer::new().file("a", b"first").gzip();
-    let between = Layer::new().file("a", b"second").file("b", b"x").gzip();
-    let built = image(vec![twice.clone(), between, twice], GZIP, json!({}));
-    let manifest = fixture.pull(&fake.put("twice", &built)).await.unwrap();
+    let repeated = LayerBuilder::new().file("a", b"first").gzip();
+    let middle = LayerBuilder::new().file("a", b"second").file("b", b"x").gzip();
+    let built_image = build_image(vec![repeated.clone(), middle, repeated], GZIP_MEDIA_TYPE, json!({}));
+    let manifest = fixture.pull(&fake.add_image("twice", &built_image)).await.unwrap();
     for layering in [Layering::Overlay, Layering::Copy] {
         let rootfs =
-            root::make(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
+            rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
         assert_eq!(rootfs.layering, layering);
         assert_eq!(
             (fs::read(rootfs.path.join("a")).unwrap(), rootfs.path.join("b").exists()),
             (b"first".to_vec(), true)
         );
-        root::release(&fixture.store, "x").unwrap();
+        rootfs::release(&fixture.store, "x").unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let name = fake.put("left", &single_layer_image(Layer::new().file("a", b"x")));
+    let name = fake.add_image("left", &single_layer_image(LayerBuilder::new().file("a", b"x")));
     for _ in 0..2 {
         let manifest = fixture.pull(&name).await.unwrap();
         let sync_marker = fixture.image(&manifest).directories[0].with_file_name("synced");
@@ -199,10 +199,10 @@ async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
 }
 
 #[tokio::test]
-async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
+async fn pulls_by_digest_and_reports_unknown_images() {
     let fixture = TestStore::new();
-    let (layout, _) = layout(fixture.temp_dir.path());
-    let registry = Registry::new(fixture.temp_dir.path(), None);
+    let (layout, _) = build_umoci_layout(fixture.temp_dir.path());
+    let registry = LocalRegistry::new(fixture.temp_dir.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
     let manifest = fixture.pull(&name).await.unwrap();
     let by_digest = format!("{}/some/image@{manifest}", registry.address);
@@ -210,7 +210,7 @@ async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
     for (name, expected) in [
         ("some/image:2".to_owned(), "has no such image"),
         ("other/image:1".to_owned(), "has no such image"),
-        (format!("some/image@{}", Digest::of(b"x")), "has no such image"),
+        (format!("some/image@{}", Digest::compute(b"x")), "has no such image"),
     ] {
         let reason = error_message(fixture.pull(&format!("{}/{name}", registry.address)).await);
         assert!(reason.contains(expected), "{reason}");
@@ -243,8 +243,8 @@ async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
             &path_of("cert"),
         ],
     );
-    let (layout, _) = layout(temp_dir.path());
-    let registry = Registry::new(temp_dir.path(), Some((Path::new(&path_of("cert")), Path::new(&path_of("key")))));
+    let (layout, _) = build_umoci_layout(temp_dir.path());
+    let registry = LocalRegistry::new(temp_dir.path(), Some((Path::new(&path_of("cert")), Path::new(&path_of("key")))));
     let name = registry.push(&layout, "1", "some/image:1");
     // This variable selects the host's trusted certificates.
     let wrapper = temp_dir.path().join("helper");
@@ -254,6 +254,6 @@ async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
     let reason = error_message(fixture.pull(&name).await);
     assert!(reason.contains("the registry 127.0.0.1") && reason.contains("certificate"), "{reason}");
     let store = temp_dir.path().join("images");
-    let trusting = TestStore::with_helper(temp_dir, &store, wrapper);
-    trusting.pull(&name).await.unwrap();
+    let trusting_store = TestStore::with_helper(temp_dir, &store, wrapper);
+    trusting_store.pull(&name).await.unwrap();
 }

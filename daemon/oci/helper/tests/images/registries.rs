@@ -8,43 +8,43 @@ use nomadd_oci::artifact::Artifact;
 use nomadd_oci::{Digest, Platform, Secret};
 use serde_json::json;
 
-use crate::artifacts::Allocation;
-use crate::build::{BuiltImage, Layer, image, layout, single_layer_image};
-use crate::fake::{FakeRegistry, Response, blob};
-use crate::pull::Registry;
+use crate::artifacts::TestAlloc;
+use crate::build::{BuiltImage, LayerBuilder, build_image, single_layer_image, write_layout};
+use crate::fake::{FakeRegistry, Response, blob_path};
+use crate::http_server::{HttpServer, Request, reply};
+use crate::pull::LocalRegistry;
 use crate::support::{PullOptions, TestStore, error_message, run};
-use crate::web::{HttpServer, Request, reply};
 
-fn small() -> BuiltImage {
-    single_layer_image(Layer::new().file("a", b"x"))
+fn small_image() -> BuiltImage {
+    single_layer_image(LayerBuilder::new().file("a", b"x"))
 }
 
 /// Returns the response of a registry that holds one image.
-fn content(image: &BuiltImage, request: &Request) -> Vec<u8> {
-    let is_requested = |bytes: &&Vec<u8>| request.path.ends_with(&Digest::of(bytes).hex());
+fn registry_response(image: &BuiltImage, request: &Request) -> Vec<u8> {
+    let is_requested = |bytes: &&Vec<u8>| request.path.ends_with(&Digest::compute(bytes).hex());
     image.layers.iter().chain([&image.config]).find(is_requested).unwrap_or(&image.manifest).clone()
 }
 
 /// Creates `NAME.cert` and `NAME.key`, signed by `ca` or self-signed. As in the registry's guide, a self-signed
 /// certificate is marked as a CA.
-fn certificate(temp_dir: &Path, name: &str, address: &str, ca: Option<&str>) {
-    let signed =
+fn create_certificate(temp_dir: &Path, name: &str, address: &str, ca: Option<&str>) {
+    let ca_args =
         ca.map(|ca| format!("-CA {ca}.cert -CAkey {ca}.key -addext basicConstraints=CA:FALSE")).unwrap_or_default();
     let command_line = format!(
         "cd $0 && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={name} \
-        -addext subjectAltName=IP:{address} {signed} -keyout {name}.key -out {name}.cert"
+        -addext subjectAltName=IP:{address} {ca_args} -keyout {name}.key -out {name}.cert"
     );
     run("sh", &["-c", &command_line, temp_dir.to_str().unwrap()]);
 }
 
 #[tokio::test]
-async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() {
+async fn self_signed_registry_works_with_certs_d_or_when_listed_as_insecure() {
     let store = TestStore::new();
     let path_of = |name: &str| store.path(name);
-    certificate(store.temp_dir.path(), "own", "127.0.0.1", None);
-    certificate(store.temp_dir.path(), "other", "127.0.0.1", None);
-    let registry = Registry::new(store.temp_dir.path(), Some((&path_of("own.cert"), &path_of("own.key"))));
-    let name = registry.push(&layout(&path_of("layout"), &small(), "1"), "1", "image:1");
+    create_certificate(store.temp_dir.path(), "own", "127.0.0.1", None);
+    create_certificate(store.temp_dir.path(), "other", "127.0.0.1", None);
+    let registry = LocalRegistry::new(store.temp_dir.path(), Some((&path_of("own.cert"), &path_of("own.key"))));
+    let name = registry.push(&write_layout(&path_of("layout"), &small_image(), "1"), "1", "image:1");
     let pull = |name: &str| {
         let mut options = PullOptions::new(name);
         options.access.certs_dirs = vec![path_of("none"), path_of("certs.d")];
@@ -69,7 +69,7 @@ async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() 
     options.access.insecure = vec![registry.address.clone()];
     store.pull_with(options, |_| ()).await.unwrap();
 
-    let allocation = Allocation::new();
+    let allocation = TestAlloc::new();
     let artifact = allocation.artifact(&format!("https://{}/v2/image/tags/list", registry.address), "", &[]);
     allocation.assert_rejects(&artifact, "or set insecure = true").await;
     allocation.fetch(&Artifact { insecure: true, ..artifact }).await.unwrap();
@@ -77,14 +77,14 @@ async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() 
 }
 
 #[tokio::test]
-async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
+async fn client_certificate_is_read_from_certs_d() {
     let store = TestStore::new();
     let (temp_dir, path_of) = (store.temp_dir.path(), |name: &str| store.path(name));
-    certificate(temp_dir, "ca", "127.0.0.9", None);
-    certificate(temp_dir, "server", "127.0.0.1", Some("ca"));
-    certificate(temp_dir, "client", "127.0.0.1", Some("ca"));
-    Registry::new(temp_dir, None).push(&layout(&path_of("layout"), &small(), "1"), "1", "image:1");
-    let registry = Registry::with(
+    create_certificate(temp_dir, "ca", "127.0.0.9", None);
+    create_certificate(temp_dir, "server", "127.0.0.1", Some("ca"));
+    create_certificate(temp_dir, "client", "127.0.0.1", Some("ca"));
+    LocalRegistry::new(temp_dir, None).push(&write_layout(&path_of("layout"), &small_image(), "1"), "1", "image:1");
+    let registry = LocalRegistry::with_config(
         temp_dir,
         Some((&path_of("server.cert"), &path_of("server.key"))),
         &format!("    clientcas: [{}]\n", path_of("ca.cert").display()),
@@ -105,13 +105,13 @@ async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
 }
 
 #[tokio::test]
-async fn mirrors_are_tried_in_order_without_the_jobs_password_and_then_the_registry() {
-    let (store, upstream, empty) = (TestStore::new(), FakeRegistry::new(), HttpServer::files([]));
-    let image = small();
-    let name = upstream.put("app", &image);
+async fn mirrors_are_tried_in_order_without_task_credentials_before_the_registry() {
+    let (store, upstream, empty_mirror) = (TestStore::new(), FakeRegistry::new(), HttpServer::with_files([]));
+    let image = small_image();
+    let name = upstream.add_image("app", &image);
     let mirror = HttpServer::new(move |request, stream| match request.path.as_str() {
         "/v2/" => reply(stream, 401, "WWW-Authenticate: Basic realm=\"x\"\r\n", b""),
-        _ => reply(stream, 200, "", &content(&image, request)),
+        _ => reply(stream, 200, "", &registry_response(&image, request)),
     });
     let pull = |name: &str, mirrors: Vec<String>| {
         let mut options = PullOptions::new(name);
@@ -119,22 +119,23 @@ async fn mirrors_are_tried_in_order_without_the_jobs_password_and_then_the_regis
             (mirrors, Some(("me".into(), Secret("hunter2".into()))));
         store.pull_with(options, |_| ())
     };
-    pull(&name, vec![empty.url(""), mirror.url("/project")]).await.unwrap();
-    assert!(upstream.headers().is_empty() && !empty.requests().is_empty());
+    pull(&name, vec![empty_mirror.url(""), mirror.url("/project")]).await.unwrap();
+    assert!(upstream.headers().is_empty() && !empty_mirror.requests().is_empty());
     assert!(mirror.requests().iter().all(|request| request.header("authorization").is_empty()));
     assert_eq!(mirror.requests()[1].path, "/v2/project/app/manifests/1");
-    pull(&name, vec![empty.url("")]).await.unwrap();
+    pull(&name, vec![empty_mirror.url("")]).await.unwrap();
     assert!(!upstream.headers().is_empty());
-    let message = error_message(pull(&name.replace("/app", "/none"), vec![empty.url("")]).await);
+    let message = error_message(pull(&name.replace("/app", "/none"), vec![empty_mirror.url("")]).await);
     assert!(
-        message.contains("has no such image") && message.contains(&format!("the mirror {} failed too", empty.url(""))),
+        message.contains("has no such image")
+            && message.contains(&format!("the mirror {} failed too", empty_mirror.url(""))),
         "{message}"
     );
 }
 
 #[tokio::test]
 async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_renewed() {
-    let (store, image, issued) = (TestStore::new(), small(), AtomicUsize::new(0));
+    let (store, image, issued) = (TestStore::new(), small_image(), AtomicUsize::new(0));
     let server = HttpServer::new(move |request, stream| {
         let form = String::from_utf8_lossy(&request.body);
         let is_exchange = request.method == "POST"
@@ -151,7 +152,9 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
                 "",
                 json!({"access_token": issued.fetch_add(1, Ordering::SeqCst).to_string()}).to_string().as_bytes(),
             ),
-            _ if request.header("authorization") == valid => reply(stream, 200, "", &content(&image, request)),
+            _ if request.header("authorization") == valid => {
+                reply(stream, 200, "", &registry_response(&image, request))
+            }
             _ => reply(stream, 401, &challenge, b""),
         }
     });
@@ -168,13 +171,13 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
 }
 
 #[tokio::test]
-async fn a_rate_limit_is_waited_out() {
-    let (store, image, requests) = (TestStore::new(), small(), AtomicUsize::new(0));
+async fn retries_after_a_rate_limit() {
+    let (store, image, requests) = (TestStore::new(), small_image(), AtomicUsize::new(0));
     let server = HttpServer::new(move |request, stream| {
         match request.path.contains("/manifests/") && requests.fetch_add(1, Ordering::SeqCst) < 3 {
             true => reply(stream, 429, "Retry-After: 0\r\n", b""),
             false if request.path.contains("/exhausted/") => reply(stream, 429, "Retry-After: 21600\r\n", b""),
-            false => reply(stream, 200, "", &content(&image, request)),
+            false => reply(stream, 200, "", &registry_response(&image, request)),
         }
     });
     store.pull(&format!("{}/app:1", server.address)).await.unwrap();
@@ -182,12 +185,12 @@ async fn a_rate_limit_is_waited_out() {
 }
 
 #[tokio::test]
-async fn layers_of_rootless_builders_and_of_zstd_chunked_are_unpacked() {
+async fn unpacks_rootless_builder_and_zstd_chunked_layers() {
     let (store, fake) = (TestStore::new(), FakeRegistry::new());
-    let layer = Layer::new()
-        .attribute("user.overlay.impure", b"y")
+    let layer = LayerBuilder::new()
+        .xattr("user.overlay.impure", b"y")
         .directory("etc")
-        .attribute("user.overlay.origin", b"")
+        .xattr("user.overlay.origin", b"")
         .file("etc/a", b"x");
     let tar = layer.tar();
     // Without the tar's two terminating blocks, the following frames are read.
@@ -195,23 +198,23 @@ async fn layers_of_rootless_builders_and_of_zstd_chunked_are_unpacked() {
     run("zstd", &["-q", store.path("layer").to_str().unwrap()]);
     let skippable = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];
     let bytes = [&skippable[..], &fs::read(store.path("layer.zst")).unwrap(), &skippable].concat();
-    let built = image(vec![bytes], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
-    let manifest = store.pull(&fake.put("built", &built)).await.unwrap();
+    let built_image = build_image(vec![bytes], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
+    let manifest = store.pull(&fake.add_image("built", &built_image)).await.unwrap();
     let etc = store.image(&manifest).directories[0].join("etc");
     assert_eq!(fs::read(etc.join("a")).unwrap(), b"x");
     assert!(rustix::fs::lgetxattr(&etc, "user.overlay.impure", &mut [0; 8][..]).is_err());
 }
 
 #[tokio::test]
-async fn of_several_variants_the_baseline_is_pulled() {
+async fn pulls_the_baseline_cpu_variant() {
     let (store, fake) = (TestStore::new(), FakeRegistry::new());
-    let [high, low] = ["high", "low"].map(|name| single_layer_image(Layer::new().file(name, b"x")));
-    let name = [&high, &low].map(|image| fake.put("many", image))[1].clone();
-    let entry = |image: &BuiltImage, variant: &str| json!({"digest": Digest::of(&image.manifest), "size": image.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::host() }});
+    let [high, low] = ["high", "low"].map(|name| single_layer_image(LayerBuilder::new().file(name, b"x")));
+    let name = [&high, &low].map(|image| fake.add_image("many", image))[1].clone();
+    let entry = |image: &BuiltImage, variant: &str| json!({"digest": Digest::compute(&image.manifest), "size": image.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::host() }});
     for baseline in ["", "v2"] {
         let index = json!({"schemaVersion": 2, "manifests": [entry(&high, "v4"), entry(&low, baseline)]});
         fake.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
-        assert_eq!(store.pull(&name).await.unwrap(), Digest::of(&low.manifest));
+        assert_eq!(store.pull(&name).await.unwrap(), Digest::compute(&low.manifest));
     }
-    assert_eq!(fake.requests(&blob("many", &high.layers[0])), 0);
+    assert_eq!(fake.request_count(&blob_path("many", &high.layers[0])), 0);
 }

@@ -7,13 +7,13 @@ use std::process::{Command, Stdio};
 
 use nomadd_oci::Digest;
 use nomadd_oci::artifact::Artifact;
-use nomadd_taskconfig::artifact::decode;
+use nomadd_taskconfig::artifact::percent_decode;
 use ring::hmac;
 
-use crate::artifacts::{Allocation, HELPER};
-use crate::build::Layer;
+use crate::artifacts::{HELPER, TestAlloc};
+use crate::build::LayerBuilder;
+use crate::http_server::{HttpServer, Request, reply};
 use crate::support::{run, write_script};
-use crate::web::{HttpServer, Request, reply};
 
 /// Serves the repositories of a directory by `git http-backend`, to `me` with the password `hunter2`.
 fn git_server(temp_dir: &Path) -> HttpServer {
@@ -38,7 +38,7 @@ fn git_server(temp_dir: &Path) -> HttpServer {
 
 #[tokio::test]
 async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_password() {
-    let (allocation, repositories) = (Allocation::new(), tempfile::tempdir().unwrap());
+    let (allocation, repositories) = (TestAlloc::new(), tempfile::tempdir().unwrap());
     let setup_script = "set -e; cd $0; git() { command git -c user.name=t -c user.email=t@example.test -c protocol.file.allow=always \"$@\"; }
         new() { git init -qb main $1; cd $1; }; save() { git add -A; git commit -qm x; }
         (new lib; echo lib > file; save); (new linked; ln -s /etc out; save); (new local; git submodule -q add $0/lib lib; save)
@@ -47,13 +47,13 @@ async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_passw
     let commit = run("sh", &["-c", setup_script, repositories.path().to_str().unwrap()]);
     let server = git_server(repositories.path());
     let url = format!("git::http://me:hunter2@{}", server.address);
-    allocation.get(&format!("{url}/app"), "", &[]).await;
+    allocation.fetch_ok(&format!("{url}/app"), "", &[]).await;
     assert_eq!([allocation.read("conf/v"), allocation.read("lib/file")], ["two\n", "lib\n"]);
     assert!(!allocation.read(".git/config").contains("hunter2") && !allocation.read(".git/config").contains("bWU6"));
     for (name, expected) in [("v1", "one\n"), ("next", "next\n"), (commit.trim(), "one\n")] {
         for depth in ["0", "1"] {
             allocation
-                .get(&format!("{url}/app//conf?ref={name}"), &format!("{name}{depth}"), &[("depth", depth)])
+                .fetch_ok(&format!("{url}/app//conf?ref={name}"), &format!("{name}{depth}"), &[("depth", depth)])
                 .await;
             assert_eq!(allocation.read(&format!("{name}{depth}/v")), expected);
         }
@@ -69,9 +69,9 @@ async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_passw
 }
 
 #[tokio::test]
-async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
-    let (mut allocation, tools) = (Allocation::new(), tempfile::tempdir().unwrap());
-    let (secret, written) = (allocation.temp_dir.path().join("secret"), allocation.local("written"));
+async fn download_has_no_capabilities_and_only_accesses_allowed_paths() {
+    let (mut allocation, tools) = (TestAlloc::new(), tempfile::tempdir().unwrap());
+    let (secret, written) = (allocation.temp_dir.path().join("secret"), allocation.local_path("written"));
     fs::write(&secret, "visible").unwrap();
     // A fake git that records what it can access.
     let (secret, written_path) = (secret.display(), written.display());
@@ -83,18 +83,18 @@ async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
     write_script(&allocation.helper, &format!("PATH={}:$PATH exec {HELPER} \"$@\"", tools.path().display()));
     allocation.config.filesystem_isolation_extra_paths = vec![format!("d:rx:{}", tools.path().display())];
     let source = "git::https://me:hunter2@git.example.test/r";
-    allocation.get(source, "a", &[("sshkey", "aHVudGVyMg==")]).await;
+    allocation.fetch_ok(source, "a", &[("sshkey", "aHVudGVyMg==")]).await;
     assert_eq!(allocation.read("a/arguments"), "clone --quiet -- https://git.example.test/r tree\n");
     assert_eq!(allocation.read("a/sshkey"), "hunter2\n");
-    assert_eq!(std::os::unix::fs::MetadataExt::uid(&fs::metadata(allocation.local("a/file")).unwrap()), 0);
-    let required =
+    assert_eq!(std::os::unix::fs::MetadataExt::uid(&fs::metadata(allocation.local_path("a/file")).unwrap()), 0);
+    let ruleset =
         landlock::Compatible::set_compatibility(landlock::Ruleset::default(), landlock::CompatLevel::HardRequirement);
-    if landlock::RulesetAttr::handle_access(required, landlock::AccessFs::Execute).is_err() {
-        return nomadd_kept::skip("the kernel has no Landlock");
+    if landlock::RulesetAttr::handle_access(ruleset, landlock::AccessFs::Execute).is_err() {
+        return nomadd_testkit::skip("the kernel has no Landlock");
     }
     assert!(allocation.read("a/secret").is_empty() && !written.exists());
     allocation.config.filesystem_isolation_extra_paths.push(format!("f:r:{secret}"));
-    allocation.get(source, "b", &[]).await;
+    allocation.fetch_ok(source, "b", &[]).await;
     assert_eq!(allocation.read("b/secret"), "visible");
 }
 
@@ -108,15 +108,15 @@ fn is_signed(request: &Request) -> Option<bool> {
     let headers: String = names.split(';').map(|name| format!("{name}:{}\n", request.header(name))).collect();
     let canonical =
         ["GET", &request.path, &query.join("&"), &headers, names, request.header("x-amz-content-sha256")].join("\n");
-    let text =
-        ["AWS4-HMAC-SHA256", request.header("x-amz-date"), scope, &Digest::of(canonical.as_bytes()).hex()].join("\n");
+    let text = ["AWS4-HMAC-SHA256", request.header("x-amz-date"), scope, &Digest::compute(canonical.as_bytes()).hex()]
+        .join("\n");
     let mut key = b"AWS4hunter2".to_vec();
     for part in scope.split('/').chain([text.as_str()]) {
         key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec();
     }
-    let covers_all = request.headers.keys().all(|name| !name.starts_with("x-amz-") || names.contains(name));
+    let signs_all_headers = request.headers.keys().all(|name| !name.starts_with("x-amz-") || names.contains(name));
     Some(
-        covers_all
+        signs_all_headers
             && scope.ends_with("/eu-north-1/s3/aws4_request")
             && Digest::from(<[u8; 32]>::try_from(key).ok()?).hex() == signature,
     )
@@ -124,7 +124,7 @@ fn is_signed(request: &Request) -> Option<bool> {
 
 /// The bucket `b`, which lists one key on each page.
 fn s3_server() -> HttpServer {
-    let archive = Layer::new().file("inner", b"unpacked").gzip();
+    let archive = LayerBuilder::new().file("inner", b"unpacked").gzip();
     let keys = ["a.tgz", "dir/", "dir/a&b +ü", "dir/sub/c", "directory", "up/../x"];
     HttpServer::new(move |request, stream| {
         if is_signed(request) != Some(true) {
@@ -136,9 +136,9 @@ fn s3_server() -> HttpServer {
             );
         }
         let parameter = |name: &str| {
-            request.query.split('&').find_map(|pair| pair.strip_prefix(name)).map(decode).unwrap_or_default()
+            request.query.split('&').find_map(|pair| pair.strip_prefix(name)).map(percent_decode).unwrap_or_default()
         };
-        match decode(request.path.strip_prefix("/b/").unwrap()).as_str() {
+        match percent_decode(request.path.strip_prefix("/b/").unwrap()).as_str() {
             "" => {
                 let (prefix, after) = (parameter("prefix="), parameter("continuation-token="));
                 let next = keys
@@ -165,19 +165,19 @@ fn s3_server() -> HttpServer {
 }
 
 #[tokio::test]
-async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
-    let (mut allocation, server) = (Allocation::new(), s3_server());
+async fn downloads_s3_objects_and_prefixes_with_signed_requests() {
+    let (mut allocation, server) = (TestAlloc::new(), s3_server());
     // Keep the developer's own AWS credentials out of the test.
     allocation.helper = allocation.temp_dir.path().join("helper");
     write_script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.temp_dir.path().display()));
     let source = |key: &str| format!("s3::{}?region=eu-north-1", server.url(&format!("/b/{key}")));
     let keys = [("aws_access_key_id", "id"), ("aws_access_key_secret", "hunter2"), ("aws_access_token", "session")];
-    allocation.get(&source("a.tgz"), "", &keys).await;
-    allocation.get(&(source("directory") + "&version=7"), "", &keys).await;
-    allocation.get(&source("dir"), "all", &keys).await;
+    allocation.fetch_ok(&source("a.tgz"), "", &keys).await;
+    allocation.fetch_ok(&(source("directory") + "&version=7"), "", &keys).await;
+    allocation.fetch_ok(&source("dir"), "all", &keys).await;
     let contents = ["inner", "directory", "all/a&b +ü", "all/sub/c"].map(|path| allocation.read(path));
     assert_eq!(contents, ["unpacked", "directory7", "dir/a&b +ü", "dir/sub/c"]);
-    assert_eq!(fs::read_dir(allocation.local("all")).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(allocation.local_path("all")).unwrap().count(), 2);
     assert!(server.requests().iter().all(|request| request.header("x-amz-security-token") == "session"));
     let artifact =
         |key: &str, options: &[(&str, &str)]| -> Artifact { allocation.artifact(&source(key), "new", options) };
@@ -197,5 +197,5 @@ async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
         "[ci]\naws_access_key_id=id\naws_secret_access_key=hunter2\n",
     )
     .unwrap();
-    allocation.get(&source("a.tgz"), "profile", &[("aws_profile", "ci")]).await;
+    allocation.fetch_ok(&source("a.tgz"), "profile", &[("aws_profile", "ci")]).await;
 }

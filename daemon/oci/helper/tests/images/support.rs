@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
-use nomadd_oci::store::Policy;
+use nomadd_oci::store::GcPolicy;
 use nomadd_oci::wire::{RegistryAccess, Request};
 use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, PullError, Puller, Reference, Store};
 
@@ -49,11 +49,11 @@ impl TestStore {
     pub fn new() -> Self {
         let temp_dir = tempfile::tempdir().unwrap();
         let store = temp_dir.path().join("images");
-        Self::in_store(temp_dir, &store)
+        Self::with_store_path(temp_dir, &store)
     }
 
     /// Creates the store at a custom path.
-    pub fn in_store(temp_dir: tempfile::TempDir, store: &Path) -> Self {
+    pub fn with_store_path(temp_dir: tempfile::TempDir, store: &Path) -> Self {
         Self::with_helper(temp_dir, store, env!("CARGO_BIN_EXE_nomadd-image").into())
     }
 
@@ -105,17 +105,17 @@ impl TestStore {
     }
 
     /// Removes all unused images and returns the number of removed names, or `None` if the store is locked.
-    pub fn collect(&self) -> Option<usize> {
-        let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
-        self.store.collect(&policy, SystemTime::now()).unwrap().map(|collected| collected.images)
+    pub fn run_gc(&self) -> Option<usize> {
+        let policy = GcPolicy { delay: Some(Duration::ZERO), max_bytes: None };
+        self.store.collect_garbage(&policy, SystemTime::now()).unwrap().map(|collected| collected.removed_images)
     }
 
     /// Asserts that a rejected image left only its manifest and config, and that garbage collection removes those.
-    pub fn assert_no_trace(&self) {
+    pub fn assert_no_leftovers(&self) {
         assert_eq!(self.entries_in(&["layers", "tmp"]), [] as [PathBuf; 0]);
         let started_at = Instant::now();
         // A process forked by another test briefly holds this test's locks.
-        while self.collect().is_none() || !self.entries_in(&["names", "blobs"]).is_empty() {
+        while self.run_gc().is_none() || !self.entries_in(&["names", "blobs"]).is_empty() {
             assert!(started_at.elapsed() < TIMEOUT, "{:?}", self.entries_in(&["names", "blobs"]));
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -136,9 +136,9 @@ pub fn error_message(result: Result<Digest, PullError>) -> String {
 /// Creates an executable shell script. A child process writes it, because a process forked by another test could
 /// inherit the write descriptor and make execution fail with `ETXTBSY`.
 pub fn write_script(path: &Path, text: &str) {
-    let draft = path.with_extension("draft");
-    fs::write(&draft, format!("#!/bin/sh\n{text}\n")).unwrap();
-    run("install", &["-m", "755", draft.to_str().unwrap(), path.to_str().unwrap()]);
+    let temp_path = path.with_extension("draft");
+    fs::write(&temp_path, format!("#!/bin/sh\n{text}\n")).unwrap();
+    run("install", &["-m", "755", temp_path.to_str().unwrap(), path.to_str().unwrap()]);
 }
 
 /// Runs a program and asserts that it succeeds.
@@ -152,7 +152,7 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
 
 /// Describes a tree: file types, modes, owners, links, devices, contents, attributes and file timestamps.
 pub fn describe_tree(root: &Path) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::new();
+    let mut descriptions = BTreeMap::new();
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(&directory).unwrap() {
@@ -163,7 +163,7 @@ pub fn describe_tree(root: &Path) -> BTreeMap<String, String> {
             if kind.is_symlink() {
                 text.push_str(&format!(" -> {}", fs::read_link(&path).unwrap().display()));
             } else if kind.is_file() {
-                let content = Digest::of(&fs::read(&path).unwrap());
+                let content = Digest::compute(&fs::read(&path).unwrap());
                 text.push_str(&format!(" links {} time {} {content}", metadata.nlink(), metadata.mtime()));
                 let mut value = [0; 64];
                 if let Ok(length) = rustix::fs::lgetxattr(&path, "security.capability", &mut value[..]) {
@@ -174,8 +174,8 @@ pub fn describe_tree(root: &Path) -> BTreeMap<String, String> {
             } else if kind.is_dir() {
                 directories.push(path.clone());
             }
-            all.insert(path.strip_prefix(root).unwrap().to_string_lossy().into_owned(), text);
+            descriptions.insert(path.strip_prefix(root).unwrap().to_string_lossy().into_owned(), text);
         }
     }
-    all
+    descriptions
 }

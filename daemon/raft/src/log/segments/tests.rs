@@ -5,23 +5,23 @@ use crate::disk::{Durability, RealDisk};
 use crate::testing::Scratch;
 use crate::types::{Entry, Proposal};
 
-const SEGMENT: u64 = 4096;
+const SEGMENT_BYTES: u64 = 4096;
 
-fn open(scratch: &Scratch) -> Result<(Segments, Found), LogError> {
+fn open(scratch: &Scratch) -> Result<(Segments, LogContents), LogError> {
     let disk = Arc::new(RealDisk { durability: Durability::NoSync });
-    Segments::open(disk, &scratch.0, 7, SEGMENT)
+    Segments::open(disk, &scratch.0, 7, SEGMENT_BYTES)
 }
 
 fn entry(index: u64, size: usize) -> Change {
     let stored = bytes::Bytes::from(vec![index as u8; size]);
     let entry = Entry { log_id: log_id(1, index), payload: openraft::EntryPayload::Normal(Proposal::stored(stored)) };
-    Change::Entry(record::entry(&entry).unwrap())
+    Change::Entry(record::encode_entry(&entry).unwrap())
 }
 
 /// Writes entries 0, 1-3 and 4-5 in three batches. Returns the file and the end offset of each batch.
-fn three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
-    let (mut log, found) = open(scratch).unwrap();
-    assert!(found.last().is_none() && found.vote.is_none());
+fn write_three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
+    let (mut log, contents) = open(scratch).unwrap();
+    assert!(contents.last().is_none() && contents.vote.is_none());
     let mut ends = vec![log.end];
     for batch in [0..1, 1..4, 4..6] {
         let changes: Vec<Change> = batch.map(|index| entry(index, 50)).collect();
@@ -32,21 +32,21 @@ fn three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
 }
 
 /// The written part of a file, without the preallocated space.
-fn written(path: &Path, ends: &[u64]) -> Vec<u8> {
+fn written_bytes(path: &Path, ends: &[u64]) -> Vec<u8> {
     let mut bytes = std::fs::read(path).unwrap();
     bytes.truncate(ends[3] as usize);
     bytes
 }
 
-fn last_index(found: &Found) -> Option<u64> {
-    found.last().map(|id| id.index)
+fn last_index(contents: &LogContents) -> Option<u64> {
+    contents.last().map(|id| id.index)
 }
 
 #[test]
-fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
+fn write_torn_at_any_byte_is_truncated_and_the_log_stays_writable() {
     let scratch = Scratch::new("torn");
-    let (path, ends) = three_batches(&scratch);
-    let intact = written(&path, &ends);
+    let (path, ends) = write_three_batches(&scratch);
+    let intact = written_bytes(&path, &ends);
     for cut in ends[2]..ends[3] {
         for zeros in [false, true] {
             let mut torn = intact[..cut as usize].to_vec();
@@ -55,13 +55,13 @@ fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
                 torn.resize(intact.len() + 99, 0);
             }
             std::fs::write(&path, &torn).unwrap();
-            let (mut log, found) = open(&scratch).unwrap();
-            assert_eq!(last_index(&found), Some(3), "cut at {cut}");
-            assert_eq!(found.torn > 0, cut > ends[2], "cut at {cut}");
+            let (mut log, contents) = open(&scratch).unwrap();
+            assert_eq!(last_index(&contents), Some(3), "cut at {cut}");
+            assert_eq!(contents.torn_bytes > 0, cut > ends[2], "cut at {cut}");
             log.write(&[entry(4, 9)]).unwrap();
             drop(log);
-            let (_, found) = open(&scratch).unwrap();
-            assert_eq!((last_index(&found), found.torn), (Some(4), 0), "cut at {cut}");
+            let (_, contents) = open(&scratch).unwrap();
+            assert_eq!((last_index(&contents), contents.torn_bytes), (Some(4), 0), "cut at {cut}");
         }
     }
 }
@@ -69,29 +69,29 @@ fn a_write_torn_at_any_byte_is_cut_off_and_the_log_goes_on() {
 #[test]
 fn bit_flip_before_the_last_batch_stops_the_server() {
     let scratch = Scratch::new("flipped");
-    let (path, ends) = three_batches(&scratch);
-    let intact = written(&path, &ends);
+    let (path, ends) = write_three_batches(&scratch);
+    let intact = written_bytes(&path, &ends);
     for bit in 0..ends[3] * 8 {
         let mut corrupted = intact.clone();
         corrupted[(bit / 8) as usize] ^= 1 << (bit % 8);
         std::fs::write(&path, &corrupted).unwrap();
         match open(&scratch) {
-            Err(LogError::Damaged { path: named, .. }) => {
+            Err(LogError::Damaged { path: reported_path, .. }) => {
                 assert!(bit / 8 < ends[2], "bit {bit}");
-                assert_eq!(named, path);
+                assert_eq!(reported_path, path);
             }
             Err(other) => panic!("bit {bit}: {other}"),
             // A corrupt last batch looks like a torn write: it is dropped, and nothing before it is.
-            Ok((_, found)) => {
+            Ok((_, contents)) => {
                 assert!(bit / 8 >= ends[2], "bit {bit}: the corruption was not detected");
-                assert_eq!(last_index(&found), Some(3), "bit {bit}");
+                assert_eq!(last_index(&contents), Some(3), "bit {bit}");
             }
         }
     }
 }
 
 #[test]
-fn segments_follow_each_other_and_a_missing_or_shortened_one_is_named() {
+fn segments_roll_over_and_a_missing_or_truncated_one_is_reported() {
     let scratch = Scratch::new("rolled");
     let (mut log, _) = open(&scratch).unwrap();
     let vote = Vote::new_committed(3, crate::membership::ServerId(nomadd_model::NodeId([5; 16])));
@@ -99,86 +99,94 @@ fn segments_follow_each_other_and_a_missing_or_shortened_one_is_named() {
     for index in 0..60 {
         log.write(&[entry(index, 500)]).unwrap();
     }
-    let newest = log.newest();
+    let newest = log.newest_number();
     assert!(newest > 5);
     drop(log);
-    let (log, found) = open(&scratch).unwrap();
-    assert_eq!((last_index(&found), found.positions.len(), found.vote), (Some(59), 60, Some(vote)));
+    let (log, contents) = open(&scratch).unwrap();
+    assert_eq!((last_index(&contents), contents.positions.len(), contents.vote), (Some(59), 60, Some(vote)));
     drop(log);
 
     let second = scratch.0.join("0000000002.log");
     let mut original = std::fs::read(&second).unwrap();
     original.truncate(original.iter().rposition(|byte| *byte != 0).unwrap() + 1);
     std::fs::remove_file(&second).unwrap();
-    assert!(matches!(open(&scratch), Err(LogError::Missing { number: 2, .. })));
+    assert!(matches!(open(&scratch), Err(LogError::MissingSegment { number: 2, .. })));
     std::fs::write(&second, &original[..original.len() / 2]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
     // Truncated exactly between two batches: the next segment's header reveals the gap.
-    let salt = Header::decode(&original).unwrap().salt;
-    let first = frame::batch(&original, HEADER, salt).unwrap().end;
+    let salt = SegmentHeader::decode(&original).unwrap().salt;
+    let first = frame::decode_batch(&original, SEGMENT_HEADER_BYTES, salt).unwrap().end;
     std::fs::write(&second, &original[..first]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
     std::fs::write(&second, &original).unwrap();
 
     let (mut log, _) = open(&scratch).unwrap();
-    let first = log.drop_through(30).unwrap();
+    let first = log.remove_through(30).unwrap();
     assert!(first > 2);
     drop(log);
-    let (_, found) = open(&scratch).unwrap();
-    assert_eq!((last_index(&found), found.vote), (Some(59), Some(vote)), "the vote is carried over to newer segments");
-    assert!(found.first_index() > 0 && found.first_index() <= 31, "only whole segments are removed, {}", found.first_index());
+    let (_, contents) = open(&scratch).unwrap();
+    assert_eq!(
+        (last_index(&contents), contents.vote),
+        (Some(59), Some(vote)),
+        "the vote is carried over to newer segments"
+    );
+    assert!(
+        contents.first_index() > 0 && contents.first_index() <= 31,
+        "only whole segments are removed, {}",
+        contents.first_index()
+    );
 }
 
 #[test]
-fn a_segment_that_could_not_be_removed_goes_before_those_after_it() {
+fn failed_segment_removal_is_retried_before_later_segments() {
     let scratch = Scratch::new("stuck");
     let (mut log, _) = open(&scratch).unwrap();
     for index in 0..60 {
         log.write(&[entry(index, 500)]).unwrap();
     }
     // A directory in the file's place makes the removal fail.
-    let (oldest, aside) = (log.path(1), scratch.0.join("aside"));
-    std::fs::rename(&oldest, &aside).unwrap();
+    let (oldest, backup) = (log.path(1), scratch.0.join("aside"));
+    std::fs::rename(&oldest, &backup).unwrap();
     std::fs::create_dir(&oldest).unwrap();
-    assert!(log.drop_through(20).is_err());
+    assert!(log.remove_through(20).is_err());
     std::fs::remove_dir(&oldest).unwrap();
-    std::fs::rename(&aside, &oldest).unwrap();
-    assert!(log.drop_through(30).unwrap() > 2);
+    std::fs::rename(&backup, &oldest).unwrap();
+    assert!(log.remove_through(30).unwrap() > 2);
     drop(log);
-    let (_, found) = open(&scratch).unwrap();
-    assert_eq!(last_index(&found), Some(59));
+    let (_, contents) = open(&scratch).unwrap();
+    assert_eq!(last_index(&contents), Some(59));
     assert!(!oldest.exists());
 }
 
 #[test]
-fn truncated_entries_are_gone_and_others_take_their_place() {
+fn truncated_entries_are_replaced_by_new_ones() {
     let scratch = Scratch::new("truncated");
     let (mut log, _) = open(&scratch).unwrap();
     log.write(&(0..10).map(|index| entry(index, 20)).collect::<Vec<_>>()).unwrap();
     log.write(&[Change::Truncate { retained_count: 4, last: Some(log_id(1, 3)) }, entry(4, 30), entry(5, 30)]).unwrap();
     drop(log);
-    let (_, found) = open(&scratch).unwrap();
-    assert_eq!((last_index(&found), found.positions.len()), (Some(5), 6));
+    let (_, contents) = open(&scratch).unwrap();
+    assert_eq!((last_index(&contents), contents.positions.len()), (Some(5), 6));
 }
 
 #[test]
-fn a_truncation_is_understood_when_what_it_cut_off_was_dropped_with_its_segments() {
+fn replays_a_truncation_into_deleted_segments() {
     let scratch = Scratch::new("dropped");
     let (mut log, _) = open(&scratch).unwrap();
     for index in 0..20 {
         log.write(&[entry(index, 500)]).unwrap();
     }
-    let newest = log.newest();
+    let newest = log.newest_number();
     // The truncation reaches into older segments, and new entries follow in the newest.
     log.write(&[Change::Truncate { retained_count: 9, last: Some(log_id(1, 8)) }]).unwrap();
     for index in 9..40 {
         log.write(&[entry(index, 500)]).unwrap();
     }
     // A snapshot covers everything in the older segments, so the formerly newest one is now the first.
-    assert_eq!(log.drop_through(18).unwrap(), newest);
+    assert_eq!(log.remove_through(18).unwrap(), newest);
     drop(log);
-    let (_, found) = open(&scratch).unwrap();
-    assert_eq!((found.previous, last_index(&found)), (Some(log_id(1, 8)), Some(39)));
+    let (_, contents) = open(&scratch).unwrap();
+    assert_eq!((contents.previous, last_index(&contents)), (Some(log_id(1, 8)), Some(39)));
 }
 
 #[test]
@@ -191,18 +199,18 @@ fn reset_after_a_snapshot_drops_earlier_entries() {
     log.reset(log_id(2, 100)).unwrap();
     log.write(&[entry(101, 5)]).unwrap();
     drop(log);
-    let (log, found) = open(&scratch).unwrap();
-    assert_eq!((found.previous, last_index(&found)), (Some(log_id(2, 100)), Some(101)));
-    assert_eq!(log.readable().len(), 1);
+    let (log, contents) = open(&scratch).unwrap();
+    assert_eq!((contents.previous, last_index(&contents)), (Some(log_id(2, 100)), Some(101)));
+    assert_eq!(log.files().len(), 1);
 }
 
 #[test]
 fn leftovers_of_a_crash_are_removed_and_other_files_left_alone() {
     let scratch = Scratch::new("leftover");
-    three_batches(&scratch);
+    write_three_batches(&scratch);
     std::fs::write(scratch.0.join("0000000002.tmp"), b"half a segment").unwrap();
     std::fs::write(scratch.0.join("note"), b"not ours").unwrap();
-    let (_, found) = open(&scratch).unwrap();
-    assert_eq!(last_index(&found), Some(5));
+    let (_, contents) = open(&scratch).unwrap();
+    assert_eq!(last_index(&contents), Some(5));
     assert!(!scratch.0.join("0000000002.tmp").exists() && scratch.0.join("note").exists());
 }

@@ -14,7 +14,7 @@ const MAX_TOKEN_BYTES: usize = 1024;
 
 /// The reason why a dispatch is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Invalid {
+pub(super) enum DispatchError {
     #[error("Specified job {0:?} is not a parameterized job")]
     NotParameterized(String),
     #[error("Specified job {0:?} is stopped")]
@@ -36,58 +36,63 @@ pub(super) enum Invalid {
     #[error("Dispatch metadata key {0:?} has a control character in its value, and the job uses it in a host name")]
     ControlInMeta(String),
     #[error("dispatch job priority must be between [1, {0}]")]
-    Priority(i64),
+    InvalidPriority(i64),
     #[error("the ID prefix must have at most {MAX_PREFIX_BYTES} bytes, and no space or control character")]
-    Prefix,
+    InvalidPrefix,
     #[error("the idempotency token must have at most {MAX_TOKEN_BYTES} bytes")]
-    Token,
+    TokenTooLong,
 }
 
-pub(super) fn check(parent: &Job, request: &JobDispatchRequest, token: &str, max_priority: i64) -> Result<(), Invalid> {
+pub(super) fn check(
+    parent: &Job,
+    request: &JobDispatchRequest,
+    token: &str,
+    max_priority: i64,
+) -> Result<(), DispatchError> {
     let Some(config) = parent.parameterized_job.as_ref().filter(|_| !parent.dispatched) else {
-        return Err(Invalid::NotParameterized(parent.id.to_string()));
+        return Err(DispatchError::NotParameterized(parent.id.to_string()));
     };
     if parent.stop {
-        return Err(Invalid::Stopped(parent.id.to_string()));
+        return Err(DispatchError::Stopped(parent.id.to_string()));
     }
     match (config.payload.as_str(), request.payload.0.len()) {
-        ("required", 0) => return Err(Invalid::PayloadRequired),
-        ("forbidden", 1..) => return Err(Invalid::PayloadForbidden),
-        (_, size) if size > MAX_PAYLOAD_BYTES => return Err(Invalid::PayloadTooLarge(size)),
+        ("required", 0) => return Err(DispatchError::PayloadRequired),
+        ("forbidden", 1..) => return Err(DispatchError::PayloadForbidden),
+        (_, size) if size > MAX_PAYLOAD_BYTES => return Err(DispatchError::PayloadTooLarge(size)),
         _ => {}
     }
     let meta = &request.meta;
     if meta_bytes(meta) > MAX_META_BYTES {
-        return Err(Invalid::MetaTooLarge(meta_bytes(meta)));
+        return Err(DispatchError::MetaTooLarge(meta_bytes(meta)));
     }
     let required: BTreeSet<&str> = config.meta_required.iter().flatten().map(String::as_str).collect();
     let optional: BTreeSet<&str> = config.meta_optional.iter().flatten().map(String::as_str).collect();
-    let given = meta.keys().map(String::as_str);
-    let unpermitted: Vec<&str> = given.filter(|key| !required.contains(key) && !optional.contains(key)).collect();
+    let provided = meta.keys().map(String::as_str);
+    let unpermitted: Vec<&str> = provided.filter(|key| !required.contains(key) && !optional.contains(key)).collect();
     if !unpermitted.is_empty() {
-        return Err(Invalid::UnpermittedMeta(unpermitted.join(" ")));
+        return Err(DispatchError::UnpermittedMeta(unpermitted.join(" ")));
     }
     let missing: Vec<&str> = required.into_iter().filter(|key| !meta.contains_key(*key)).collect();
     if !missing.is_empty() {
-        return Err(Invalid::MissingMeta(missing.join(" ")));
+        return Err(DispatchError::MissingMeta(missing.join(" ")));
     }
     for (key, value) in meta.iter().filter(|(_, value)| value.contains(char::is_control)) {
         if value.contains('\0') {
-            return Err(Invalid::NulInMeta(key.clone()));
+            return Err(DispatchError::NulInMeta(key.clone()));
         }
         if is_in_host_name(parent, key) {
-            return Err(Invalid::ControlInMeta(key.clone()));
+            return Err(DispatchError::ControlInMeta(key.clone()));
         }
     }
     if request.priority != 0 && !(1..=max_priority).contains(&request.priority) {
-        return Err(Invalid::Priority(max_priority));
+        return Err(DispatchError::InvalidPriority(max_priority));
     }
     let prefix = &request.id_prefix_template;
     if prefix.len() > MAX_PREFIX_BYTES || prefix.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err(Invalid::Prefix);
+        return Err(DispatchError::InvalidPrefix);
     }
     if token.len() > MAX_TOKEN_BYTES {
-        return Err(Invalid::Token);
+        return Err(DispatchError::TokenTooLong);
     }
     Ok(())
 }
@@ -129,35 +134,37 @@ mod tests {
         JobDispatchRequest { meta, payload: Bytes(vec![0; payload]), ..Default::default() }
     }
 
-    fn refusal(parent: &Job, request: &JobDispatchRequest) -> String {
+    fn error_message(parent: &Job, request: &JobDispatchRequest) -> String {
         check(parent, request, "", 100).map_or_else(|error| error.to_string(), |()| String::new())
     }
 
     #[test]
-    fn refusals_have_the_order_and_the_text_of_nomad() {
+    fn errors_have_nomads_order_and_text() {
         let (job, valid) = (parent("optional"), request(&[("a", "")], MAX_PAYLOAD_BYTES));
-        assert_eq!(refusal(&job, &valid), "");
+        assert_eq!(error_message(&job, &valid), "");
         let child = Job { dispatched: true, ..job.clone() };
-        assert_eq!(refusal(&child, &valid), "Specified job \"report\" is not a parameterized job");
-        assert_eq!(refusal(&Job { stop: true, ..job.clone() }, &valid), "Specified job \"report\" is stopped");
-        assert_eq!(check(&parent("required"), &request(&[], 0), "", 100), Err(Invalid::PayloadRequired));
-        assert_eq!(check(&parent("forbidden"), &valid, "", 100), Err(Invalid::PayloadForbidden));
-        assert_eq!(refusal(&job, &request(&[], 16385)), "Payload exceeds maximum size; 16385 > 16384");
+        assert_eq!(error_message(&child, &valid), "Specified job \"report\" is not a parameterized job");
+        assert_eq!(error_message(&Job { stop: true, ..job.clone() }, &valid), "Specified job \"report\" is stopped");
+        assert_eq!(check(&parent("required"), &request(&[], 0), "", 100), Err(DispatchError::PayloadRequired));
+        assert_eq!(check(&parent("forbidden"), &valid, "", 100), Err(DispatchError::PayloadForbidden));
+        assert_eq!(error_message(&job, &request(&[], 16385)), "Payload exceeds maximum size; 16385 > 16384");
         let unknown = request(&[("z", ""), ("y", "")], 0);
-        assert_eq!(refusal(&job, &unknown), "Dispatch request included unpermitted metadata keys: [y z]");
-        assert_eq!(refusal(&job, &request(&[], 0)), "Dispatch did not provide required meta keys: [a]");
+        assert_eq!(error_message(&job, &unknown), "Dispatch request included unpermitted metadata keys: [y z]");
+        assert_eq!(error_message(&job, &request(&[], 0)), "Dispatch did not provide required meta keys: [a]");
         let urgent = JobDispatchRequest { priority: 101, ..valid.clone() };
-        assert_eq!(refusal(&job, &urgent), "dispatch job priority must be between [1, 100]");
+        assert_eq!(error_message(&job, &urgent), "dispatch job priority must be between [1, 100]");
         let spaced = JobDispatchRequest { id_prefix_template: "a b".into(), ..valid.clone() };
-        assert_eq!(check(&job, &spaced, "", 100), Err(Invalid::Prefix));
-        assert_eq!(check(&job, &valid, &"t".repeat(1025), 100), Err(Invalid::Token));
+        assert_eq!(check(&job, &spaced, "", 100), Err(DispatchError::InvalidPrefix));
+        assert_eq!(check(&job, &valid, &"t".repeat(1025), 100), Err(DispatchError::TokenTooLong));
     }
 
     #[test]
-    fn a_line_break_is_refused_only_where_it_would_reach_a_host_name() {
+    fn line_break_is_rejected_only_in_meta_used_in_a_host_name() {
         let job = parent("optional");
-        assert_eq!(refusal(&job, &request(&[("a", ""), ("note", "two\nlines")], 0)), "");
-        assert!(refusal(&job, &request(&[("a", ""), ("host-name", "two\nlines")], 0)).ends_with("in a host name"));
-        assert_eq!(check(&job, &request(&[("a", "\0")], 0), "", 100), Err(Invalid::NulInMeta("a".into())));
+        assert_eq!(error_message(&job, &request(&[("a", ""), ("note", "two\nlines")], 0)), "");
+        assert!(
+            error_message(&job, &request(&[("a", ""), ("host-name", "two\nlines")], 0)).ends_with("in a host name")
+        );
+        assert_eq!(check(&job, &request(&[("a", "\0")], 0), "", 100), Err(DispatchError::NulInMeta("a".into())));
     }
 }

@@ -20,18 +20,18 @@ struct Fixture {
     index: u64,
 }
 
-fn at(seconds: i64) -> Time {
+fn time_at(seconds: i64) -> Time {
     Time(seconds * 1_000_000_000)
 }
 
 impl Fixture {
     /// A job with `count` allocations in a deployment, placed at second 100.
     fn new(count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
-        Self::disconnecting(None, count, policy, deadline)
+        Self::with_lost_after(None, count, policy, deadline)
     }
 
     /// The same, with a `disconnect` block.
-    fn disconnecting(lost_after: Option<Duration>, count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
+    fn with_lost_after(lost_after: Option<Duration>, count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
         let mut fixture = Self { state: State::new(), index: 1 };
         let mut node = Node { id: NODE, status: NodeStatus::Ready, ..Node::default() };
         node.node_resources.cpu.cpu_shares = 1000;
@@ -48,7 +48,7 @@ impl Fixture {
         let job = Job { id: "j".into(), namespace: "default".into(), task_groups: vec![group], ..Job::default() };
         fixture.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
         let job = fixture.state.job("default", "j").unwrap().clone();
-        let wanted =
+        let group_state =
             DeploymentState { desired_total: i64::from(count), progress_deadline: deadline, ..Default::default() };
         let deployment = Deployment {
             id: DEPLOYMENT,
@@ -56,7 +56,7 @@ impl Fixture {
             job_id: "j".into(),
             job_create_index: job.create_index,
             job_modify_index: job.job_modify_index,
-            task_groups: [("g".into(), wanted)].into(),
+            task_groups: [("g".into(), group_state)].into(),
             ..Deployment::default()
         };
         let placements = (1..=count)
@@ -84,17 +84,17 @@ impl Fixture {
 
     fn apply(&mut self, second: i64, command: Command) {
         self.index += 1;
-        self.state.apply(self.index, at(second), command);
+        self.state.apply(self.index, time_at(second), command);
     }
 
     fn report(&mut self, second: i64, number: u8, client_status: ClientStatus, healthy: bool) {
         let deployment_status =
-            AllocDeploymentStatus { healthy: Some(healthy), timestamp: at(second), ..Default::default() };
+            AllocDeploymentStatus { healthy: Some(healthy), timestamp: time_at(second), ..Default::default() };
         let update = AllocationClientUpdate {
             id: AllocationId([number; 16]),
             client_status,
             deployment_status: Some(deployment_status),
-            time: at(second),
+            time: time_at(second),
             ..Default::default()
         };
         let updates = AllocationClientUpdates { updates: vec![update], ..Default::default() };
@@ -126,7 +126,7 @@ impl Fixture {
         seen: SeenIndex,
         second: i64,
     ) -> (Vec<Decision>, SeenIndex, Option<Time>) {
-        decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen, at(since), at(second))
+        decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen, time_at(since), time_at(second))
     }
 }
 
@@ -144,13 +144,13 @@ fn each_newly_healthy_allocation_triggers_one_evaluation() {
     let decide = |fixture: &Fixture, seen, second| {
         let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
         deployment.task_groups.get_mut("g").unwrap().desired_total = 3;
-        decide(&fixture.state, &deployment, seen, at(0), at(second))
+        decide(&fixture.state, &deployment, seen, time_at(0), time_at(second))
     };
     let (decisions, seen, next) = decide(&fixture, 0, 101);
-    assert_eq!((decisions, seen, next), (vec![], 0, Some(at(160))));
+    assert_eq!((decisions, seen, next), (vec![], 0, Some(time_at(160))));
     fixture.report(110, 1, ClientStatus::Running, true);
     let (decisions, seen, next) = decide(&fixture, seen, 110);
-    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(at(170))), "progress extends the deadline");
+    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(time_at(170))), "progress extends the deadline");
     assert_eq!(decide(&fixture, seen, 111).0, []);
     fixture.report(120, 2, ClientStatus::Running, true);
     assert_eq!(decide(&fixture, seen, 120).0, [Decision::Evaluate]);
@@ -161,7 +161,7 @@ fn when_all_are_placed_nothing_is_evaluated_until_the_last_one_is_healthy() {
     let mut fixture = Fixture::new(2, unlimited(), minute());
     fixture.report(110, 1, ClientStatus::Running, true);
     let (decisions, seen, next) = fixture.decide(0, 110);
-    assert_eq!((decisions, next), (vec![], Some(at(170))));
+    assert_eq!((decisions, next), (vec![], Some(time_at(170))));
     fixture.report(120, 2, ClientStatus::Running, true);
     assert_eq!(fixture.decide(seen, 120).0, [Decision::Evaluate]);
     assert_eq!(fixture.decide(seen, 120).2, None, "all are healthy: no deadline is left");
@@ -174,9 +174,9 @@ fn a_replaced_healthy_allocation_does_not_mask_an_unhealthy_one() {
     let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
     // The first allocation replaced one that had also been healthy.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
-    let at_second = |second| decide(&fixture.state, &deployment, 0, at(0), at(second));
+    let at_second = |second| decide(&fixture.state, &deployment, 0, time_at(0), time_at(second));
     let (decisions, _, next) = at_second(110);
-    assert_eq!((decisions, next), (vec![], Some(at(170))));
+    assert_eq!((decisions, next), (vec![], Some(time_at(170))));
     assert_eq!(at_second(170).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
@@ -187,11 +187,11 @@ fn a_replacement_in_a_complete_group_does_not_fail_another_groups_update() {
     let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
     // The second allocation replaced a healthy one whose node is draining.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
-    let slow = DeploymentState { desired_total: 9, require_progress_by: at(1000), ..Default::default() };
+    let slow = DeploymentState { desired_total: 9, require_progress_by: time_at(1000), ..Default::default() };
     deployment.task_groups.insert("slow".into(), slow);
-    let at_second = |second| decide(&fixture.state, &deployment, 0, at(0), at(second));
+    let at_second = |second| decide(&fixture.state, &deployment, 0, time_at(0), time_at(second));
     let (decisions, _, next) = at_second(990);
-    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(at(1000))));
+    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(time_at(1000))));
     assert_eq!(at_second(1000).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
@@ -205,7 +205,7 @@ fn a_large_deployment_is_examined_less_often() {
 }
 
 #[test]
-fn a_deadline_without_progress_fails_it() {
+fn missed_progress_deadline_fails_the_deployment() {
     let fixture = Fixture::new(2, unlimited(), minute());
     assert_eq!(fixture.decide(0, 159).0, []);
     assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
@@ -213,7 +213,7 @@ fn a_deadline_without_progress_fails_it() {
 
 #[test]
 fn time_disconnected_does_not_count_against_the_progress_deadline() {
-    let mut fixture = Fixture::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
+    let mut fixture = Fixture::with_lost_after(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
     fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 500).0, []);
     fixture.set_client_status(500, 1, ClientStatus::Running);
@@ -223,7 +223,7 @@ fn time_disconnected_does_not_count_against_the_progress_deadline() {
 
 #[test]
 fn an_unhealthy_allocation_fails_the_deployment_while_another_is_disconnected() {
-    let mut fixture = Fixture::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
+    let mut fixture = Fixture::with_lost_after(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
     fixture.report(110, 2, ClientStatus::Running, false);
     fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
@@ -241,12 +241,16 @@ fn a_disconnected_allocation_without_lost_after_does_not_extend_the_deadline() {
 fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
     let fixture = Fixture::new(2, unlimited(), minute());
     let (decisions, _, next) = fixture.decide_as_leader_since(3600, 0, 3601);
-    assert_eq!((decisions, next), (vec![], Some(at(3660))), "nodes get a full deadline to report to the new leader");
+    assert_eq!(
+        (decisions, next),
+        (vec![], Some(time_at(3660))),
+        "nodes get a full deadline to report to the new leader"
+    );
     assert_eq!(fixture.decide_as_leader_since(3600, 0, 3660).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn a_failed_allocation_is_replaced_while_its_policy_allows_and_fails_it_then() {
+fn failed_allocation_is_replaced_if_its_policy_allows_or_else_fails_the_deployment() {
     let mut fixture = Fixture::new(1, unlimited(), minute());
     fixture.report(110, 1, ClientStatus::Failed, false);
     let (decisions, seen, _) = fixture.decide(0, 110);
@@ -266,14 +270,14 @@ fn an_allocation_that_runs_and_is_unhealthy_waits_for_the_deadline() {
 }
 
 #[test]
-fn without_a_deadline_the_first_unhealthy_allocation_fails_it() {
+fn without_a_deadline_the_first_unhealthy_allocation_fails_the_deployment() {
     let mut fixture = Fixture::new(2, unlimited(), Duration::default());
     fixture.report(110, 1, ClientStatus::Running, false);
     assert_eq!(fixture.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
-fn a_paused_or_finished_deployment_is_left_alone() {
+fn paused_or_failed_deployment_is_ignored() {
     let mut fixture = Fixture::new(1, unlimited(), minute());
     for status in [DeploymentStatus::Paused, DeploymentStatus::Failed] {
         let update = DeploymentStatusUpdate { deployment_id: DEPLOYMENT, status, ..Default::default() };
@@ -285,15 +289,15 @@ fn a_paused_or_finished_deployment_is_left_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn the_watcher_holds_no_old_state_snapshot() {
-    let (_directory, server) = testing::open(|_, _| ()).await;
-    let settled = || tokio::time::sleep(std::time::Duration::from_secs(5));
-    settled().await;
-    server.runtime().tasks.spawn(TaskKind::LeaderDuty, watch(server.clone()));
+    let (_directory, server) = testing::open_server(|_, _| ()).await;
+    let settle = || tokio::time::sleep(std::time::Duration::from_secs(5));
+    settle().await;
+    server.runtime().tasks.spawn(TaskKind::LeaderLoop, watch(server.clone()));
     let old = Arc::downgrade(&server.state());
-    settled().await;
+    settle().await;
     let node = Arc::new(Node { id: NODE, ..Node::default() });
     server.commit(Command::NodeRegister(NodeRegister { node, ..Default::default() })).await.unwrap();
-    settled().await;
+    settle().await;
     assert!(old.upgrade().is_none());
 }
 
@@ -318,14 +322,14 @@ fn the_first_unhealthy_allocation_of_a_system_job_fails_the_deployment() {
 }
 
 #[test]
-fn healthy_canaries_wait_for_ever_or_are_promoted_automatically() {
+fn healthy_canaries_wait_indefinitely_or_are_auto_promoted() {
     let mut fixture = Fixture::new(2, unlimited(), minute());
     let decide = |fixture: &Fixture, auto_promote, second| {
         let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
         let group = deployment.task_groups.get_mut("g").unwrap();
         (group.desired_total, group.desired_canaries, group.auto_promote) = (5, 2, auto_promote);
         group.placed_canaries = vec![AllocationId([1; 16]), AllocationId([2; 16])];
-        decide(&fixture.state, &deployment, 0, at(0), at(second)).0
+        decide(&fixture.state, &deployment, 0, time_at(0), time_at(second)).0
     };
     fixture.report(110, 1, ClientStatus::Running, true);
     assert_eq!(decide(&fixture, true, 111), []);

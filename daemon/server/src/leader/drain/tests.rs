@@ -16,13 +16,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-struct World {
+struct Fixture {
     state: State,
     index: u64,
     placed: u8,
 }
 
-fn at(seconds: i64) -> Time {
+fn time_at(seconds: i64) -> Time {
     Time(seconds * 1_000_000_000)
 }
 
@@ -32,27 +32,32 @@ fn node(number: u8) -> NodeId {
 
 fn with_deadline(seconds: i64) -> DrainStrategy {
     let deadline = Duration::from_secs(seconds);
-    DrainStrategy { deadline, force_deadline: at(100).plus(deadline), started_at: at(100), ..Default::default() }
+    DrainStrategy {
+        deadline,
+        force_deadline: time_at(100).plus(deadline),
+        started_at: time_at(100),
+        ..Default::default()
+    }
 }
 
-impl World {
+impl Fixture {
     /// A cluster of `nodes` nodes with ample capacity.
     fn new(nodes: u8) -> Self {
-        let mut world = Self { state: State::new(), index: 1, placed: 0 };
+        let mut fixture = Self { state: State::new(), index: 1, placed: 0 };
         for number in 1..=nodes {
             let mut node = Node { id: node(number), status: NodeStatus::Ready, ..Node::default() };
             node.node_resources.cpu.cpu_shares = 1_000_000;
-            world.apply(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..Default::default() }));
+            fixture.apply(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..Default::default() }));
         }
-        world
+        fixture
     }
 
     fn apply(&mut self, command: Command) {
         self.index += 1;
-        self.state.apply(self.index, at(100), command);
+        self.state.apply(self.index, time_at(100), command);
     }
 
-    fn job(&mut self, id: &str, kind: JobType, count: i64, max_parallel: i64) {
+    fn register_job(&mut self, id: &str, kind: JobType, count: i64, max_parallel: i64) {
         let migrate = MigrateStrategy { max_parallel, ..MigrateStrategy::default() };
         let group = TaskGroup {
             name: "g".into(),
@@ -78,10 +83,11 @@ impl World {
         self.apply(Command::PlanResults(PlanResults { plans: vec![plan], ..Default::default() }));
     }
 
-    fn place(&mut self, job: &str, on: u8) -> AllocationId {
+    fn place(&mut self, job: &str, node_number: u8) -> AllocationId {
         self.placed += 1;
         let id = AllocationId([self.placed; 16]);
-        let placement = Placement { id, node_id: node(on), index: u64::from(self.placed), ..Placement::default() };
+        let placement =
+            Placement { id, node_id: node(node_number), index: u64::from(self.placed), ..Placement::default() };
         self.plan(job, |plan| {
             plan.placements =
                 vec![PlacementBatch { task_group: "g".into(), placements: vec![placement], ..Default::default() }];
@@ -93,13 +99,13 @@ impl World {
     fn report(&mut self, id: AllocationId, client_status: ClientStatus, healthy: Option<bool>) {
         let deployment_status = healthy.map(|_| AllocDeploymentStatus { healthy, ..Default::default() });
         let update =
-            AllocationClientUpdate { id, client_status, deployment_status, time: at(100), ..Default::default() };
+            AllocationClientUpdate { id, client_status, deployment_status, time: time_at(100), ..Default::default() };
         let updates = AllocationClientUpdates { updates: vec![update], ..Default::default() };
         self.apply(Command::AllocationClientUpdate(updates));
     }
 
-    fn run(&mut self, job: &str, on: u8) -> AllocationId {
-        let id = self.place(job, on);
+    fn place_healthy(&mut self, job: &str, node_number: u8) -> AllocationId {
+        let id = self.place(job, node_number);
         self.report(id, ClientStatus::Running, Some(true));
         id
     }
@@ -110,12 +116,12 @@ impl World {
     }
 
     fn decide(&self, seconds: i64) -> Decision {
-        let drained = self.state.nodes().filter(|node| node.drain).map(|node| node.id).collect();
-        decide(&self.state, &drained, at(seconds))
+        let draining = self.state.nodes().filter(|node| node.drain).map(|node| node.id).collect();
+        decide(&self.state, &draining, time_at(seconds))
     }
 
     /// Applies a decision, as the loop does.
-    fn write(&mut self, decision: &Decision) {
+    fn apply_decision(&mut self, decision: &Decision) {
         let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
         let transitions =
             decision.migrate.iter().map(|&id| AllocationTransition { id, transition: transition.clone() }).collect();
@@ -124,8 +130,8 @@ impl World {
             ..Default::default()
         }));
         for (id, _) in &decision.completed {
-            let of = self.state.node(*id).unwrap().drain_strategy.clone();
-            self.apply(Command::NodeDrain(NodeDrainSet { id: *id, of, ..NodeDrainSet::default() }));
+            let expected_strategy = self.state.node(*id).unwrap().drain_strategy.clone();
+            self.apply(Command::NodeDrain(NodeDrainSet { id: *id, expected_strategy, ..NodeDrainSet::default() }));
         }
     }
 
@@ -135,111 +141,111 @@ impl World {
         self.plan(&job, |plan| plan.stops = vec![stop]);
     }
 
-    fn healthy(&self, job: &str) -> i64 {
-        let all = self.state.allocations_by_job("default", job);
-        let healthy = all.filter(|found| {
-            let is_healthy = found.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true));
-            is_healthy && !is_terminal(found)
+    fn healthy_count(&self, job: &str) -> i64 {
+        let allocations = self.state.allocations_by_job("default", job);
+        let healthy = allocations.filter(|allocation| {
+            let is_healthy = allocation.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true));
+            is_healthy && !is_terminal(allocation)
         });
         i64::try_from(healthy.count()).unwrap()
     }
 }
 
-fn migrates(ids: impl IntoIterator<Item = AllocationId>) -> Decision {
+fn migration_of(ids: impl IntoIterator<Item = AllocationId>) -> Decision {
     Decision { migrate: ids.into_iter().collect(), ..Decision::default() }
 }
 
 #[test]
 fn at_most_max_parallel_migrate_and_the_next_follow_once_replacements_are_healthy() {
-    let mut world = World::new(2);
-    world.job("web", JobType::Service, 3, 2);
-    let ids: Vec<_> = (0..3).map(|_| world.run("web", 1)).collect();
-    world.drain(1, with_deadline(60));
-    let first = world.decide(101);
-    assert_eq!(first, Decision { next: Some(at(160)), ..migrates([ids[0], ids[1]]) });
-    world.write(&first);
-    assert_eq!(world.decide(102).migrate, BTreeSet::new(), "migrating allocations count as unavailable");
-    let new = world.place("web", 2);
-    world.stop(ids[0]);
-    world.report(ids[0], ClientStatus::Complete, None);
-    assert_eq!(world.decide(103).migrate, BTreeSet::new(), "a replacement that is not healthy yet does not count");
-    world.report(new, ClientStatus::Running, Some(true));
-    assert_eq!(world.decide(104).migrate, [ids[2]].into());
+    let mut fixture = Fixture::new(2);
+    fixture.register_job("web", JobType::Service, 3, 2);
+    let ids: Vec<_> = (0..3).map(|_| fixture.place_healthy("web", 1)).collect();
+    fixture.drain(1, with_deadline(60));
+    let first = fixture.decide(101);
+    assert_eq!(first, Decision { next_deadline: Some(time_at(160)), ..migration_of([ids[0], ids[1]]) });
+    fixture.apply_decision(&first);
+    assert_eq!(fixture.decide(102).migrate, BTreeSet::new(), "migrating allocations count as unavailable");
+    let new = fixture.place("web", 2);
+    fixture.stop(ids[0]);
+    fixture.report(ids[0], ClientStatus::Complete, None);
+    assert_eq!(fixture.decide(103).migrate, BTreeSet::new(), "a replacement that is not healthy yet does not count");
+    fixture.report(new, ClientStatus::Running, Some(true));
+    assert_eq!(fixture.decide(104).migrate, [ids[2]].into());
 }
 
 #[test]
 fn an_unhealthy_allocation_does_not_block_the_drain() {
-    let mut world = World::new(2);
-    world.job("web", JobType::Service, 2, 1);
-    let (unhealthy, healthy) = (world.place("web", 2), world.run("web", 1));
-    world.drain(1, with_deadline(60));
-    assert_eq!(world.decide(101).migrate, BTreeSet::new());
-    world.report(unhealthy, ClientStatus::Running, Some(false));
-    assert_eq!(world.decide(101).migrate, [healthy].into());
+    let mut fixture = Fixture::new(2);
+    fixture.register_job("web", JobType::Service, 2, 1);
+    let (unhealthy, healthy) = (fixture.place("web", 2), fixture.place_healthy("web", 1));
+    fixture.drain(1, with_deadline(60));
+    assert_eq!(fixture.decide(101).migrate, BTreeSet::new());
+    fixture.report(unhealthy, ClientStatus::Running, Some(false));
+    assert_eq!(fixture.decide(101).migrate, [healthy].into());
 }
 
 #[test]
 fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
-    let mut world = World::new(2);
-    world.job("web", JobType::Service, 2, 1);
-    let (disconnected, draining) = (world.run("web", 1), world.run("web", 2));
+    let mut fixture = Fixture::new(2);
+    fixture.register_job("web", JobType::Service, 2, 1);
+    let (disconnected, draining) = (fixture.place_healthy("web", 1), fixture.place_healthy("web", 2));
     let next = AllocationId([9; 16]);
     let placements = vec![Placement { id: next, node_id: node(2), previous: disconnected, ..Placement::default() }];
     let client_status = Some(ClientStatus::Unknown);
-    world.plan("web", |plan| {
+    fixture.plan("web", |plan| {
         plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
         plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
     });
-    world.report(next, ClientStatus::Running, Some(true));
-    world.drain(2, with_deadline(60));
-    assert_eq!(world.decide(101).migrate, [draining].into(), "migrating both would leave no connected allocation");
+    fixture.report(next, ClientStatus::Running, Some(true));
+    fixture.drain(2, with_deadline(60));
+    assert_eq!(fixture.decide(101).migrate, [draining].into(), "migrating both would leave no connected allocation");
 }
 
 /// A database on three nodes, of which the first is draining and the third is disconnected. Returns the allocations on
 /// those two.
-fn with_one_disconnected(lost_after: Option<Duration>) -> (World, [AllocationId; 2]) {
-    let mut world = World::new(4);
-    world.job("db", JobType::Service, 3, 1);
-    let mut job = Job::clone(world.state.job("default", "db").unwrap());
+fn with_one_disconnected(lost_after: Option<Duration>) -> (Fixture, [AllocationId; 2]) {
+    let mut fixture = Fixture::new(4);
+    fixture.register_job("db", JobType::Service, 3, 1);
+    let mut job = Job::clone(fixture.state.job("default", "db").unwrap());
     job.task_groups[0].disconnect = Some(DisconnectStrategy { lost_after, ..DisconnectStrategy::default() });
-    world.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
-    let [draining, _, disconnected] = [1, 2, 3].map(|on| world.run("db", on));
+    fixture.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
+    let [draining, _, disconnected] = [1, 2, 3].map(|node_number| fixture.place_healthy("db", node_number));
     let client_status = Some(ClientStatus::Unknown);
-    world.plan("db", |plan| {
+    fixture.plan("db", |plan| {
         plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
     });
-    world.drain(1, with_deadline(60));
-    (world, [draining, disconnected])
+    fixture.drain(1, with_deadline(60));
+    (fixture, [draining, disconnected])
 }
 
 #[test]
 fn a_disconnected_allocation_without_lost_after_does_not_block_the_drain() {
-    let (world, [draining, _]) = with_one_disconnected(None);
-    assert_eq!(world.decide(101).migrate, [draining].into());
+    let (fixture, [draining, _]) = with_one_disconnected(None);
+    assert_eq!(fixture.decide(101).migrate, [draining].into());
 }
 
 #[test]
 fn a_disconnected_allocation_that_may_return_counts_as_unavailable() {
-    let (mut world, [draining, disconnected]) = with_one_disconnected(Some(Duration::from_secs(3_600)));
-    assert_eq!(world.decide(101).migrate, BTreeSet::new(), "only one of three would be left");
-    assert_eq!(world.decide(160).migrate, [draining].into(), "the drain deadline still applies");
-    world.report(disconnected, ClientStatus::Pending, None);
-    assert_eq!(world.decide(101).migrate, BTreeSet::new(), "it is restarting after a reboot");
-    world.drain(3, with_deadline(60));
-    assert_eq!(world.decide(101).migrate, [disconnected].into(), "it is already unavailable");
-    world.report(disconnected, ClientStatus::Running, None);
-    assert_eq!(world.decide(101).migrate, [draining].into());
+    let (mut fixture, [draining, disconnected]) = with_one_disconnected(Some(Duration::from_secs(3_600)));
+    assert_eq!(fixture.decide(101).migrate, BTreeSet::new(), "only one of three would be left");
+    assert_eq!(fixture.decide(160).migrate, [draining].into(), "the drain deadline still applies");
+    fixture.report(disconnected, ClientStatus::Pending, None);
+    assert_eq!(fixture.decide(101).migrate, BTreeSet::new(), "it is restarting after a reboot");
+    fixture.drain(3, with_deadline(60));
+    assert_eq!(fixture.decide(101).migrate, [disconnected].into(), "it is already unavailable");
+    fixture.report(disconnected, ClientStatus::Running, None);
+    assert_eq!(fixture.decide(101).migrate, [draining].into());
 }
 
 #[test]
 fn nothing_migrates_during_an_active_rollout() {
-    let mut world = World::new(4);
-    world.job("db", JobType::Service, 3, 2);
-    let [first, second, third] = [1, 2, 3].map(|on| world.run("db", on));
-    world.drain(1, with_deadline(60));
+    let mut fixture = Fixture::new(4);
+    fixture.register_job("db", JobType::Service, 3, 2);
+    let [first, second, third] = [1, 2, 3].map(|node_number| fixture.place_healthy("db", node_number));
+    fixture.drain(1, with_deadline(60));
     // The next version, whose first allocation is healthy.
-    world.job("db", JobType::Service, 3, 1);
-    let job = world.state.job("default", "db").unwrap().clone();
+    fixture.register_job("db", JobType::Service, 3, 1);
+    let job = fixture.state.job("default", "db").unwrap().clone();
     let deployment = |id, desired_canaries, require_progress_by| {
         let group_state =
             DeploymentState { desired_canaries, desired_total: 3, require_progress_by, ..Default::default() };
@@ -253,180 +259,189 @@ fn nothing_migrates_during_an_active_rollout() {
             ..Deployment::default()
         })
     };
-    world.plan("db", |plan| plan.deployment = deployment(7, 0, Time(0)));
-    assert_eq!(world.decide(101).migrate, [first].into(), "a rollout without placements may stay blocked indefinitely");
-    world.plan("db", |plan| plan.deployment = deployment(8, 0, at(700)));
-    world.stop(second);
-    world.run("db", 4);
-    assert_eq!(world.decide(101).migrate, BTreeSet::new(), "the update replaces the third one now");
-    world.plan("db", |plan| plan.deployment = deployment(8, 1, at(700)));
-    assert_eq!(world.decide(101).migrate, [first].into(), "a canary may wait for promotion for days");
-    world.plan("db", |plan| plan.deployment = deployment(8, 0, at(700)));
-    let mut set = |status| {
+    fixture.plan("db", |plan| plan.deployment = deployment(7, 0, Time(0)));
+    assert_eq!(
+        fixture.decide(101).migrate,
+        [first].into(),
+        "a rollout without placements may stay blocked indefinitely"
+    );
+    fixture.plan("db", |plan| plan.deployment = deployment(8, 0, time_at(700)));
+    fixture.stop(second);
+    fixture.place_healthy("db", 4);
+    assert_eq!(fixture.decide(101).migrate, BTreeSet::new(), "the update replaces the third one now");
+    fixture.plan("db", |plan| plan.deployment = deployment(8, 1, time_at(700)));
+    assert_eq!(fixture.decide(101).migrate, [first].into(), "a canary may wait for promotion for days");
+    fixture.plan("db", |plan| plan.deployment = deployment(8, 0, time_at(700)));
+    let mut migrations_with_status = |status| {
         let update = DeploymentStatusUpdate { deployment_id: DeploymentId([8; 16]), status, ..Default::default() };
-        world.apply(Command::DeploymentStatus(DeploymentStatusSet { update, ..Default::default() }));
-        world.decide(101).migrate
+        fixture.apply(Command::DeploymentStatus(DeploymentStatusSet { update, ..Default::default() }));
+        fixture.decide(101).migrate
     };
-    assert_eq!(set(DeploymentStatus::Paused), [first].into());
-    assert_eq!(set(DeploymentStatus::Running), BTreeSet::new());
-    assert_eq!(world.decide(160).migrate, [first].into(), "the drain deadline still applies");
-    world.stop(third);
-    world.run("db", 4);
-    assert_eq!(world.decide(101).migrate, [first].into(), "only draining nodes run the previous version");
+    assert_eq!(migrations_with_status(DeploymentStatus::Paused), [first].into());
+    assert_eq!(migrations_with_status(DeploymentStatus::Running), BTreeSet::new());
+    assert_eq!(fixture.decide(160).migrate, [first].into(), "the drain deadline still applies");
+    fixture.stop(third);
+    fixture.place_healthy("db", 4);
+    assert_eq!(fixture.decide(101).migrate, [first].into(), "only draining nodes run the previous version");
 }
 
 #[test]
-fn two_drained_nodes_share_what_a_group_allows() {
-    let mut world = World::new(3);
-    world.job("web", JobType::Service, 4, 1);
-    let ids: Vec<_> = [1, 1, 2, 2].into_iter().map(|on| world.run("web", on)).collect();
-    world.drain(1, with_deadline(60));
-    world.drain(2, with_deadline(50));
-    assert_eq!(world.decide(101), Decision { next: Some(at(150)), ..migrates([ids[0]]) });
+fn draining_nodes_share_a_groups_migration_budget() {
+    let mut fixture = Fixture::new(3);
+    fixture.register_job("web", JobType::Service, 4, 1);
+    let ids: Vec<_> = [1, 1, 2, 2].into_iter().map(|node_number| fixture.place_healthy("web", node_number)).collect();
+    fixture.drain(1, with_deadline(60));
+    fixture.drain(2, with_deadline(50));
+    assert_eq!(fixture.decide(101), Decision { next_deadline: Some(time_at(150)), ..migration_of([ids[0]]) });
     // One node's deadline stops its allocations, so those on the other node must stay.
-    let at_deadline = world.decide(150);
+    let at_deadline = fixture.decide(150);
     assert_eq!(at_deadline.migrate, [ids[2], ids[3]].into());
     assert_eq!(at_deadline.completed, [(node(2), Completion::Deadline)]);
-    world.write(&at_deadline);
-    assert!(world.state.node(node(2)).unwrap().drain_strategy.is_none());
+    fixture.apply_decision(&at_deadline);
+    assert!(fixture.state.node(node(2)).unwrap().drain_strategy.is_none());
 }
 
 #[test]
-fn batch_jobs_run_until_the_deadline_and_system_jobs_go_last() {
-    let mut world = World::new(1);
-    world.job("sums", JobType::Batch, 1, 0);
-    world.job("agent", JobType::System, 1, 0);
-    let (sums, agent) = (world.run("sums", 1), world.run("agent", 1));
-    world.drain(1, with_deadline(60));
-    assert_eq!(world.decide(159), Decision { next: Some(at(160)), ..Decision::default() });
-    let at_deadline = world.decide(160);
+fn batch_jobs_run_until_the_deadline_and_system_jobs_stop_last() {
+    let mut fixture = Fixture::new(1);
+    fixture.register_job("sums", JobType::Batch, 1, 0);
+    fixture.register_job("agent", JobType::System, 1, 0);
+    let (sums, agent) = (fixture.place_healthy("sums", 1), fixture.place_healthy("agent", 1));
+    fixture.drain(1, with_deadline(60));
+    assert_eq!(fixture.decide(159), Decision { next_deadline: Some(time_at(160)), ..Decision::default() });
+    let at_deadline = fixture.decide(160);
     assert_eq!(
         (at_deadline.migrate, at_deadline.completed),
         ([sums, agent].into(), vec![(node(1), Completion::Deadline)])
     );
-    world.report(sums, ClientStatus::Complete, None);
-    let done = world.decide(120);
+    fixture.report(sums, ClientStatus::Complete, None);
+    let done = fixture.decide(120);
     assert_eq!((done.migrate, done.completed), ([agent].into(), vec![(node(1), Completion::Empty)]));
 }
 
 #[test]
-fn ignored_system_jobs_stay_and_a_forced_drain_takes_everything_else_at_once() {
-    let mut world = World::new(1);
-    world.job("web", JobType::Service, 2, 1);
-    world.job("agent", JobType::System, 1, 0);
-    let (one, two, _) = (world.run("web", 1), world.run("web", 1), world.run("agent", 1));
-    world.drain(1, DrainStrategy { deadline: Duration(-1), ignore_system_jobs: true, ..DrainStrategy::default() });
-    let forced = world.decide(100);
-    assert_eq!((forced.migrate, forced.completed), ([one, two].into(), vec![(node(1), Completion::Deadline)]));
+fn forced_drain_stops_everything_except_ignored_system_jobs() {
+    let mut fixture = Fixture::new(1);
+    fixture.register_job("web", JobType::Service, 2, 1);
+    fixture.register_job("agent", JobType::System, 1, 0);
+    let (first, second, _) =
+        (fixture.place_healthy("web", 1), fixture.place_healthy("web", 1), fixture.place_healthy("agent", 1));
+    fixture.drain(1, DrainStrategy { deadline: Duration(-1), ignore_system_jobs: true, ..DrainStrategy::default() });
+    let forced = fixture.decide(100);
+    assert_eq!((forced.migrate, forced.completed), ([first, second].into(), vec![(node(1), Completion::Deadline)]));
 }
 
 #[test]
-fn a_drain_without_a_deadline_waits_and_ends_when_the_node_is_empty_or_lost() {
-    let mut world = World::new(2);
-    world.job("sums", JobType::Batch, 2, 0);
-    let ids = [world.run("sums", 1), world.run("sums", 1)];
-    world.drain(1, DrainStrategy { started_at: at(100), ..DrainStrategy::default() });
-    world.drain(2, DrainStrategy { started_at: at(100), ..DrainStrategy::default() });
-    let decision = world.decide(1_000_000);
+fn drain_without_a_deadline_completes_when_the_node_is_empty_or_lost() {
+    let mut fixture = Fixture::new(2);
+    fixture.register_job("sums", JobType::Batch, 2, 0);
+    let ids = [fixture.place_healthy("sums", 1), fixture.place_healthy("sums", 1)];
+    fixture.drain(1, DrainStrategy { started_at: time_at(100), ..DrainStrategy::default() });
+    fixture.drain(2, DrainStrategy { started_at: time_at(100), ..DrainStrategy::default() });
+    let decision = fixture.decide(1_000_000);
     assert_eq!(
         decision,
         Decision { completed: vec![(node(2), Completion::Empty)], ..Decision::default() },
         "one node is empty"
     );
-    world.write(&decision);
+    fixture.apply_decision(&decision);
     let down = NodeStatusSet { id: node(1), status: NodeStatus::Down, ..NodeStatusSet::default() };
-    world.apply(Command::NodeStatus(down));
-    assert_eq!(world.decide(200).completed, [], "a node that is down may come back while its allocations are not lost");
+    fixture.apply(Command::NodeStatus(down));
+    assert_eq!(
+        fixture.decide(200).completed,
+        [],
+        "a node that is down may come back while its allocations are not lost"
+    );
     for id in ids {
-        world.report(id, ClientStatus::Lost, None);
+        fixture.report(id, ClientStatus::Lost, None);
     }
-    assert_eq!(world.decide(200).completed, [(node(1), Completion::Empty)]);
+    assert_eq!(fixture.decide(200).completed, [(node(1), Completion::Empty)]);
 }
 
 #[test]
 fn a_drain_waits_for_ephemeral_disk_migration() {
-    let mut world = World::new(2);
-    world.job("db", JobType::Service, 1, 1);
-    let mut job = Job::clone(world.state.job("default", "db").unwrap());
+    let mut fixture = Fixture::new(2);
+    fixture.register_job("db", JobType::Service, 1, 1);
+    let mut job = Job::clone(fixture.state.job("default", "db").unwrap());
     job.task_groups[0].ephemeral_disk.migrate = true;
-    world.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
-    let old = world.run("db", 1);
-    world.drain(1, with_deadline(60));
+    fixture.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
+    let old = fixture.place_healthy("db", 1);
+    fixture.drain(1, with_deadline(60));
     // The first successor is stopped before it receives the disk.
     let mut previous = old;
     for number in [8, 9] {
         let id = AllocationId([number; 16]);
         let placements = vec![Placement { id, node_id: node(2), previous, ..Placement::default() }];
-        world.stop(previous);
-        world.report(previous, ClientStatus::Complete, None);
-        world.plan("db", |plan| {
+        fixture.stop(previous);
+        fixture.report(previous, ClientStatus::Complete, None);
+        fixture.plan("db", |plan| {
             plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
         });
-        assert_eq!(world.decide(101).completed, [], "{number}");
+        assert_eq!(fixture.decide(101).completed, [], "{number}");
         previous = id;
     }
-    world.report(previous, ClientStatus::Unknown, None);
-    assert_eq!(world.decide(101).completed, [], "the successor's node is disconnected");
-    assert_eq!(world.decide(160).completed, [(node(1), Completion::Deadline)]);
-    world.report(previous, ClientStatus::Running, None);
-    assert_eq!(world.decide(101).completed, [(node(1), Completion::Empty)]);
+    fixture.report(previous, ClientStatus::Unknown, None);
+    assert_eq!(fixture.decide(101).completed, [], "the successor's node is disconnected");
+    assert_eq!(fixture.decide(160).completed, [(node(1), Completion::Deadline)]);
+    fixture.report(previous, ClientStatus::Running, None);
+    assert_eq!(fixture.decide(101).completed, [(node(1), Completion::Empty)]);
     // It has run for so long that its start event was dropped.
-    let task = TaskState { started_at: at(100), ..TaskState::default() };
+    let task = TaskState { started_at: time_at(100), ..TaskState::default() };
     let (client_status, task_states) = (ClientStatus::Unknown, [("t".into(), task)].into());
     let update = AllocationClientUpdate { id: previous, client_status, task_states, ..Default::default() };
     let updates = AllocationClientUpdates { updates: vec![update], ..Default::default() };
-    world.apply(Command::AllocationClientUpdate(updates));
-    assert_eq!(world.decide(101).completed, [(node(1), Completion::Empty)]);
+    fixture.apply(Command::AllocationClientUpdate(updates));
+    assert_eq!(fixture.decide(101).completed, [(node(1), Completion::Empty)]);
 }
 
 #[test]
 fn a_stopped_job_is_left_to_the_scheduler_and_a_changed_drain_is_not_completed() {
-    let mut world = World::new(1);
-    world.job("web", JobType::Service, 1, 1);
-    world.run("web", 1);
-    world.drain(1, with_deadline(60));
-    let at_deadline = world.decide(160);
+    let mut fixture = Fixture::new(1);
+    fixture.register_job("web", JobType::Service, 1, 1);
+    fixture.place_healthy("web", 1);
+    fixture.drain(1, with_deadline(60));
+    let at_deadline = fixture.decide(160);
     // An operator gives it more time before the decision is written.
-    world.drain(1, with_deadline(600));
-    let of = Some(with_deadline(60));
-    world.apply(Command::NodeDrain(NodeDrainSet { id: node(1), of, ..NodeDrainSet::default() }));
+    fixture.drain(1, with_deadline(600));
+    let expected_strategy = Some(with_deadline(60));
+    fixture.apply(Command::NodeDrain(NodeDrainSet { id: node(1), expected_strategy, ..NodeDrainSet::default() }));
     assert_eq!(at_deadline.completed.len(), 1);
-    assert_eq!(world.state.node(node(1)).unwrap().drain_strategy, Some(with_deadline(600)));
+    assert_eq!(fixture.state.node(node(1)).unwrap().drain_strategy, Some(with_deadline(600)));
     let job = JobDeregister { namespace: "default".into(), id: "web".into(), ..Default::default() };
-    world.apply(Command::JobDeregister(job));
-    assert_eq!(world.decide(161), Decision { next: Some(at(700)), ..Decision::default() });
+    fixture.apply(Command::JobDeregister(job));
+    assert_eq!(fixture.decide(161), Decision { next_deadline: Some(time_at(700)), ..Decision::default() });
 }
 
 #[test]
 fn the_loop_tracks_only_draining_nodes_and_wakes_on_relevant_events() {
-    let mut world = World::new(2);
-    let mut watched = DrainerState::new(&world.state, at(1));
-    watched.due = None;
+    let mut fixture = Fixture::new(2);
+    let mut drainer = DrainerState::new(&fixture.state, time_at(1));
+    drainer.due = None;
     let event = |subject| Event { kind: nomadd_state::EventKind::NodeEvent, subject, payload: None };
-    watched.apply_events(&world.state, &[event(Subject::Allocation(AllocationId([1; 16])))], at(2));
-    assert_eq!(watched.due, None, "no node is draining");
-    world.drain(2, with_deadline(60));
-    watched.apply_events(&world.state, &[event(Subject::Node(node(2))), event(Subject::Node(node(1)))], at(2));
-    assert_eq!((watched.drained.clone(), watched.due), ([node(2)].into(), Some(at(2))));
+    drainer.apply_events(&fixture.state, &[event(Subject::Allocation(AllocationId([1; 16])))], time_at(2));
+    assert_eq!(drainer.due, None, "no node is draining");
+    fixture.drain(2, with_deadline(60));
+    drainer.apply_events(&fixture.state, &[event(Subject::Node(node(2))), event(Subject::Node(node(1)))], time_at(2));
+    assert_eq!((drainer.draining.clone(), drainer.due), ([node(2)].into(), Some(time_at(2))));
     for subject in [Subject::Allocation(AllocationId([1; 16])), Subject::Deployment(DeploymentId([1; 16]))] {
-        watched.due = None;
-        watched.apply_events(&world.state, &[event(subject)], at(3));
-        assert_eq!(watched.due, Some(at(3).plus(DEBOUNCE)));
+        drainer.due = None;
+        drainer.apply_events(&fixture.state, &[event(subject)], time_at(3));
+        assert_eq!(drainer.due, Some(time_at(3).plus(DEBOUNCE)));
     }
-    world.apply(Command::NodeDrain(NodeDrainSet { id: node(2), ..NodeDrainSet::default() }));
-    watched.apply_events(&world.state, &[event(Subject::Node(node(2)))], at(4));
-    assert!(watched.drained.is_empty());
+    fixture.apply(Command::NodeDrain(NodeDrainSet { id: node(2), ..NodeDrainSet::default() }));
+    drainer.apply_events(&fixture.state, &[event(Subject::Node(node(2)))], time_at(4));
+    assert!(drainer.draining.is_empty());
 }
 
 #[test]
 fn node_evaluations_include_purged_jobs_with_allocations_there() {
-    let mut world = World::new(1);
-    world.job("web", JobType::Service, 1, 1);
-    world.run("web", 1);
+    let mut fixture = Fixture::new(1);
+    fixture.register_job("web", JobType::Service, 1, 1);
+    fixture.place_healthy("web", 1);
     let (namespace, id) = ("default".into(), "web".into());
-    world.apply(Command::JobDeregister(JobDeregister { namespace, id, purge: true, ..JobDeregister::default() }));
-    let found = evaluation::of_node(&world.state, world.state.node(node(1)).unwrap(), &Seeds::from_seed(1));
-    assert_eq!(found.iter().map(|one| one.job_id.as_str()).collect::<Vec<_>>(), ["web"]);
+    fixture.apply(Command::JobDeregister(JobDeregister { namespace, id, purge: true, ..JobDeregister::default() }));
+    let evaluations = evaluation::for_node(&fixture.state, fixture.state.node(node(1)).unwrap(), &Seeds::from_seed(1));
+    assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["web"]);
 }
 
 /// A possible next step of the simulation.
@@ -450,65 +465,65 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn pick(found: Vec<AllocationId>, number: usize) -> Option<AllocationId> {
-    (!found.is_empty()).then(|| found[number % found.len()])
+fn pick(ids: Vec<AllocationId>, number: usize) -> Option<AllocationId> {
+    (!ids.is_empty()).then(|| ids[number % ids.len()])
 }
 
 proptest! {
     /// Before the deadline, a group never has fewer healthy allocations than its `migrate` block allows, in whatever
     /// order drainer, scheduler and clients act. If they all continue, the draining nodes become empty.
     #[test]
-    fn enough_stay_healthy_in_any_order_and_the_nodes_become_empty(
+    fn healthy_count_respects_max_parallel_and_every_drain_completes(
         count in 1..6_i64,
         parallel in 1..4_i64,
         steps in prop::collection::vec(step(), 0..60),
     ) {
-        let mut world = World::new(4);
-        world.job("web", JobType::Service, count, parallel);
+        let mut fixture = Fixture::new(4);
+        fixture.register_job("web", JobType::Service, count, parallel);
         for number in 0..count {
-            world.run("web", u8::try_from(1 + number % 3).unwrap());
+            fixture.place_healthy("web", u8::try_from(1 + number % 3).unwrap());
         }
-        let least = (count - parallel).max(0);
-        let go_on = (0..400_usize).map(|number| match number % 4 {
+        let min_healthy = (count - parallel).max(0);
+        let remaining_steps = (0..400_usize).map(|number| match number % 4 {
             0 => Step::Drainer,
             1 => Step::Scheduler(number),
             2 => Step::Healthy(number),
             _ => Step::Stopped(number),
         });
-        for step in steps.into_iter().chain(go_on) {
-            let of = |world: &World, wanted: fn(&Allocation) -> bool| {
-                let all = world.state.allocations_by_job("default", "web");
-                all.filter(|found| wanted(found)).map(|found| found.id).collect::<Vec<_>>()
+        for step in steps.into_iter().chain(remaining_steps) {
+            let matching_ids = |fixture: &Fixture, predicate: fn(&Allocation) -> bool| {
+                let allocations = fixture.state.allocations_by_job("default", "web");
+                allocations.filter(|found| predicate(found)).map(|found| found.id).collect::<Vec<_>>()
             };
             match step {
                 Step::Drainer => {
-                    let decision = world.decide(101);
-                    world.write(&decision);
+                    let decision = fixture.decide(101);
+                    fixture.apply_decision(&decision);
                 }
                 Step::Scheduler(number) => {
-                    if let Some(id) = pick(of(&world, |found| is_marked(found) && !is_terminal(found)), number) {
-                        world.stop(id);
-                        world.place("web", 4);
+                    if let Some(id) = pick(matching_ids(&fixture, |found| is_marked(found) && !is_terminal(found)), number) {
+                        fixture.stop(id);
+                        fixture.place("web", 4);
                     }
                 }
                 Step::Healthy(number) => {
-                    let waiting = |found: &Allocation| !is_terminal(found) && found.deployment_status.is_none();
-                    if let Some(id) = pick(of(&world, waiting), number) {
-                        world.report(id, ClientStatus::Running, Some(true));
+                    let is_candidate = |found: &Allocation| !is_terminal(found) && found.deployment_status.is_none();
+                    if let Some(id) = pick(matching_ids(&fixture, is_candidate), number) {
+                        fixture.report(id, ClientStatus::Running, Some(true));
                     }
                 }
                 Step::Stopped(number) => {
-                    let waiting = |found: &Allocation| {
+                    let is_candidate = |found: &Allocation| {
                         found.desired_status.is_terminal() && !found.client_status.is_terminal()
                     };
-                    if let Some(id) = pick(of(&world, waiting), number) {
-                        world.report(id, ClientStatus::Complete, None);
+                    if let Some(id) = pick(matching_ids(&fixture, is_candidate), number) {
+                        fixture.report(id, ClientStatus::Complete, None);
                     }
                 }
-                Step::Drain(number) => world.drain(number, with_deadline(600)),
+                Step::Drain(number) => fixture.drain(number, with_deadline(600)),
             }
-            prop_assert!(world.healthy("web") >= least, "{} of {count} are healthy", world.healthy("web"));
+            prop_assert!(fixture.healthy_count("web") >= min_healthy, "{} of {count} are healthy", fixture.healthy_count("web"));
         }
-        prop_assert!(world.state.nodes().all(|node| !node.drain), "every drain completes");
+        prop_assert!(fixture.state.nodes().all(|node| !node.drain), "every drain completes");
     }
 }

@@ -4,7 +4,7 @@ use nomadd_model::{Deployment, DeploymentStatus};
 use nomadd_scheduler::reconcile::classify::is_terminal;
 use nomadd_state::{Command, DeploymentDelete, State};
 
-use super::{CHUNK, Cutoffs};
+use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     let collectable = state.deployments().filter(|deployment| {
@@ -14,18 +14,22 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
             && state.allocations_by_deployment(deployment.id).all(|allocation| is_terminal(allocation))
     });
     let ids: Vec<_> = collectable.map(|deployment| deployment.id).collect();
-    ids.chunks(CHUNK).map(|chunk| Command::DeploymentDelete(DeploymentDelete { ids: chunk.to_vec() })).collect()
+    ids.chunks(MAX_DELETES_PER_ENTRY)
+        .map(|chunk| Command::DeploymentDelete(DeploymentDelete { ids: chunk.to_vec() }))
+        .collect()
 }
 
 /// Whether a failed deployment keeps allocations of earlier versions from being replaced. If it were deleted, the job's
 /// next evaluation would resume rolling out the failed version.
 fn blocks_replacement(state: &State, deployment: &Deployment) -> bool {
     let (namespace, job_id) = (&deployment.namespace, &deployment.job_id);
-    let Some(job) = state.job(namespace, job_id).filter(|job| deployment.is_of(job)) else { return false };
+    let Some(job) = state.job(namespace, job_id).filter(|job| deployment.belongs_to_job_version(job)) else {
+        return false;
+    };
     deployment.status == DeploymentStatus::Failed
         && state
             .allocations_by_job(namespace, job_id)
-            .any(|allocation| !is_terminal(allocation) && !allocation.is_of(job))
+            .any(|allocation| !is_terminal(allocation) && !allocation.belongs_to_job_version(job))
 }
 
 #[cfg(test)]
@@ -68,8 +72,8 @@ mod tests {
         apply(&mut state, Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
         let placements = vec![Placement { id: AllocationId([3; 16]), node_id, ..Placement::default() }];
         let placements = vec![PlacementBatch { task_group: "g".into(), placements, ..PlacementBatch::default() }];
-        let works = Plan { placements, ..register(&mut state, 50) };
-        apply(&mut state, Command::PlanResults(PlanResults { plans: vec![works], ..PlanResults::default() }));
+        let first_version = Plan { placements, ..register(&mut state, 50) };
+        apply(&mut state, Command::PlanResults(PlanResults { plans: vec![first_version], ..PlanResults::default() }));
         let plan = register(&mut state, 60);
         let deployment = Deployment {
             id,
@@ -80,8 +84,8 @@ mod tests {
             status: DeploymentStatus::Failed,
             ..Deployment::default()
         };
-        let fails = Plan { deployment: Some(deployment), ..plan };
-        apply(&mut state, Command::PlanResults(PlanResults { plans: vec![fails], ..PlanResults::default() }));
+        let failed_version = Plan { deployment: Some(deployment), ..plan };
+        apply(&mut state, Command::PlanResults(PlanResults { plans: vec![failed_version], ..PlanResults::default() }));
         assert!(state.deployment(id).is_some() && state.allocations().count() == 1);
         // The clock has been stepped back since.
         let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Any, Time(0));

@@ -3,11 +3,11 @@
 use nomadd_model::{
     Allocation, AllocationId, ClientStatus, DesiredStatus, Duration, Evaluation, EvaluationId, Job, JobType, Time,
 };
-use nomadd_scheduler::reconcile::classify::{awaits_successor, has_successor, is_done};
+use nomadd_scheduler::reconcile::classify::{awaits_successor, has_completed, has_successor};
 use nomadd_scheduler::reconcile::names::index_of;
 use nomadd_state::{Command, EvaluationDelete, State};
 
-use super::{CHUNK, Cutoffs};
+use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
 use crate::reschedule;
 
 /// The longest chain of successors that never started through which an ephemeral disk is still inherited.
@@ -17,7 +17,7 @@ const MAX_SUCCESSOR_CHAIN: usize = 16;
 const SYSBATCH_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
-    let mut found = Garbage::default();
+    let mut garbage = Garbage::default();
     for evaluation in state.evaluations() {
         let kind: JobType = evaluation.kind.parse().unwrap_or_default();
         let cutoff = if kind == JobType::Batch { cutoffs.batch_evaluations } else { cutoffs.evaluations };
@@ -32,24 +32,27 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
                 records_batch_result(job, allocation) && may_run_again(state, job, allocation, cutoffs.now)
             });
             if is_allocation_collectable(state, allocation, job, cutoff, cutoffs.now) && !is_needed_result {
-                found.allocations.push(allocation.id);
+                garbage.allocations.push(allocation.id);
             } else {
                 all_collected = false;
             }
         }
         // An evaluation that placed nothing is collected too.
         if all_collected {
-            found.evaluations.push(evaluation.id);
+            garbage.evaluations.push(evaluation.id);
         }
     }
-    found.commands()
+    garbage.into_commands()
 }
 
 /// Whether an allocation records the result of a batch job. If it were deleted before the job, the next evaluation
 /// would run the work again, for example when a node joins. Allocations of earlier versions do not count. Neither does
 /// a replaced one, unless it completed after all, in which case its replacement was stopped.
 fn records_batch_result(job: &Job, allocation: &Allocation) -> bool {
-    job.kind.is_batch() && !job.stop && allocation.is_of(job) && (is_done(allocation) || !has_successor(allocation))
+    job.kind.is_batch()
+        && !job.stop
+        && allocation.belongs_to_job_version(job)
+        && (has_completed(allocation) || !has_successor(allocation))
 }
 
 /// Whether deleting a result could make the work run again. A sysbatch result belongs to its node, which must exist or
@@ -69,14 +72,14 @@ pub(super) struct Garbage {
 
 impl Garbage {
     /// Allocations are deleted first, so that an evaluation outlives its allocations.
-    pub(super) fn commands(self) -> Vec<Command> {
+    pub(super) fn into_commands(self) -> Vec<Command> {
         let allocations = self
             .allocations
-            .chunks(CHUNK)
+            .chunks(MAX_DELETES_PER_ENTRY)
             .map(|chunk| EvaluationDelete { allocations: chunk.to_vec(), ..EvaluationDelete::default() });
         let evaluations = self
             .evaluations
-            .chunks(CHUNK)
+            .chunks(MAX_DELETES_PER_ENTRY)
             .map(|chunk| EvaluationDelete { evaluations: chunk.to_vec(), ..EvaluationDelete::default() });
         allocations.chain(evaluations).map(Command::EvaluationDelete).collect()
     }
@@ -99,9 +102,9 @@ pub(super) fn is_allocation_collectable(
     }
     let Some(job) = job.filter(|job| !job.stop && !nomadd_state::job_is_finished(job)) else { return true };
     // Its replacement may have to wait until the client has stopped it, and needs this record for that.
-    let is_followed_up =
+    let has_pending_follow_up =
         state.evaluation(allocation.followup_eval_id).is_some_and(|followup| !followup.status.is_terminal());
-    if is_followed_up || has_disk_for_successor(state, job, allocation) {
+    if has_pending_follow_up || has_disk_for_successor(state, job, allocation) {
         return false;
     }
     if allocation.desired_status == DesiredStatus::Stop
@@ -110,13 +113,13 @@ pub(super) fn is_allocation_collectable(
     {
         return true;
     }
-    match reschedule::group_of(state, allocation).and_then(|group| group.reschedule_policy.as_ref()) {
+    match reschedule::task_group(state, allocation).and_then(|group| group.reschedule_policy.as_ref()) {
         None => true,
         Some(policy) if policy.unlimited => false,
         Some(policy) if policy.attempts == 0 => true,
         Some(policy) => {
             allocation.reschedule_tracker.as_ref().is_some_and(|tracker| !tracker.events.is_empty())
-                && !reschedule::recently_rescheduled(policy, allocation, now)
+                && !reschedule::was_recently_rescheduled(policy, allocation, now)
         }
     }
 }
@@ -125,16 +128,16 @@ pub(super) fn is_allocation_collectable(
 /// when servers delete the allocation. Intermediate successors may have ended before they received the disk.
 fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> bool {
     let inherits = job.group(&allocation.task_group).is_some_and(|group| {
-        let is_wanted = i64::try_from(index_of(allocation)).is_ok_and(|index| index < group.count);
-        is_wanted && group.ephemeral_disk.is_sticky_or_migrated()
+        let is_within_count = i64::try_from(index_of(allocation)).is_ok_and(|index| index < group.count);
+        is_within_count && group.ephemeral_disk.is_sticky_or_migrated()
     });
-    let next = |one: &&Allocation| state.allocation(one.next_allocation).map(AsRef::as_ref);
+    let next = |link: &&Allocation| state.allocation(link.next_allocation).map(AsRef::as_ref);
     let mut chain = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
     // A successor that has not started may be waiting for disk space, or be disconnected, and can still be replaced.
-    let awaits_disk = |one: &Allocation| {
-        matches!(one.client_status, ClientStatus::Pending | ClientStatus::Unknown)
-            || awaits_successor(job, one)
-            || has_failed_permanently(job, one)
+    let awaits_disk = |link: &Allocation| {
+        matches!(link.client_status, ClientStatus::Pending | ClientStatus::Unknown)
+            || awaits_successor(job, link)
+            || has_failed_permanently(job, link)
     };
     // The successor in a system job finds the disk only on the same node.
     let may_have_successor = !job.kind.is_system() || state.node(allocation.node_id).is_some();
@@ -172,12 +175,12 @@ mod tests {
     const FIRST: AllocationId = AllocationId([1; 16]);
     const SECOND: AllocationId = AllocationId([2; 16]);
 
-    fn at(hour: i64) -> Time {
+    fn at_hour(hour: i64) -> Time {
         Time(hour * 3_600_000_000_000)
     }
 
     fn apply(state: &mut State, hour: i64, command: Command) {
-        state.apply(state.index() + 1, at(hour), command);
+        state.apply(state.index() + 1, at_hour(hour), command);
     }
 
     fn register(state: &mut State, hour: i64, kind: JobType, priority: i64) {
@@ -192,14 +195,14 @@ mod tests {
     }
 
     fn report(state: &mut State, hour: i64, id: AllocationId, client_status: ClientStatus) {
-        let time = at(hour);
+        let time = at_hour(hour);
         let updates = vec![AllocationClientUpdate { id, client_status, time, ..AllocationClientUpdate::default() }];
         let updates = AllocationClientUpdates { updates, ..AllocationClientUpdates::default() };
         apply(state, hour, Command::AllocationClientUpdate(updates));
     }
 
     /// A job with pending allocations.
-    fn placed(kind: JobType, ids: &[AllocationId]) -> State {
+    fn state_with_allocations(kind: JobType, ids: &[AllocationId]) -> State {
         let mut state = State::new();
         let node = Arc::new(Node { id: NODE, status: NodeStatus::Ready, ..Node::default() });
         apply(&mut state, 1, Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
@@ -235,47 +238,52 @@ mod tests {
 
     #[test]
     fn batch_results_are_retained_as_long_as_the_job() {
-        let mut state = placed(JobType::Batch, &[FIRST, SECOND]);
+        let mut state = state_with_allocations(JobType::Batch, &[FIRST, SECOND]);
         let job = state.job("default", "sums").unwrap().clone();
         complete(&mut state, 2, FIRST);
         complete(&mut state, 30, SECOND);
         assert_eq!(state.job("default", "sums").unwrap().status, JobStatus::Dead);
-        let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at(31));
+        let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at_hour(31));
         assert_eq!(find(&state, &cutoffs), [], "otherwise the next evaluation would repeat half of the work");
-        let (mut later, over) = (state.clone(), Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at(40)));
-        for command in super::super::jobs::find(&state, &over) {
-            apply(&mut later, 40, command);
-            let known = later.allocations_by_job("default", "sums").count();
+        let (mut collected, expired_cutoffs) =
+            (state.clone(), Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at_hour(40)));
+        for command in super::super::jobs::find(&state, &expired_cutoffs) {
+            apply(&mut collected, 40, command);
+            let remaining = collected.allocations_by_job("default", "sums").count();
             assert!(
-                later.job("default", "sums").is_none() || known == 2,
+                collected.job("default", "sums").is_none() || remaining == 2,
                 "the job may be evaluated between two deletions"
             );
         }
-        assert_eq!((later.jobs().count(), later.allocations().count()), (0, 0));
-        let (mut looked_at, id, namespace) = (state.clone(), EvaluationId([4; 16]), job.namespace.clone());
-        let again = Evaluation { id, namespace, job_id: job.id.clone(), ..Evaluation::default() };
-        apply(&mut looked_at, 40, Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![again] }));
-        for command in super::super::jobs::find(&state, &over) {
-            let command = super::super::jobs::retain_deleted_jobs(&looked_at, command);
-            apply(&mut looked_at, 40, command);
+        assert_eq!((collected.jobs().count(), collected.allocations().count()), (0, 0));
+        let (mut reevaluated, id, namespace) = (state.clone(), EvaluationId([4; 16]), job.namespace.clone());
+        let new_evaluation = Evaluation { id, namespace, job_id: job.id.clone(), ..Evaluation::default() };
+        apply(&mut reevaluated, 40, Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![new_evaluation] }));
+        for command in super::super::jobs::find(&state, &expired_cutoffs) {
+            let command = super::super::jobs::retain_deleted_jobs(&reevaluated, command);
+            apply(&mut reevaluated, 40, command);
         }
-        assert_eq!(looked_at.allocations_by_job("default", "sums").count(), 2, "the job and its results are retained");
+        assert_eq!(
+            reevaluated.allocations_by_job("default", "sums").count(),
+            2,
+            "the job and its results are retained"
+        );
         register(&mut state, 31, JobType::Batch, 60);
-        let first = EvaluationDelete { allocations: vec![FIRST], ..EvaluationDelete::default() };
-        assert_eq!(find(&state, &cutoffs), [Command::EvaluationDelete(first)], "a new version repeats all work");
+        let delete_first = EvaluationDelete { allocations: vec![FIRST], ..EvaluationDelete::default() };
+        assert_eq!(find(&state, &cutoffs), [Command::EvaluationDelete(delete_first)], "a new version repeats all work");
     }
 
     #[test]
     fn sysbatch_results_of_a_removed_node_are_retained_for_thirty_days() {
-        let mut state = placed(JobType::SystemBatch, &[FIRST]);
+        let mut state = state_with_allocations(JobType::SystemBatch, &[FIRST]);
         complete(&mut state, 2, FIRST);
-        let on = |day: i64| Cutoffs::new(&GcConfig::default(), AgePolicy::Any, at(24 * day));
-        assert_eq!(find(&state, &on(365)), [], "its node would run the job again");
-        let removed = NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() };
-        apply(&mut state, 24 * 20, Command::NodeDeregister(removed));
-        assert_eq!(find(&state, &on(30)), [], "the node may register again");
-        let first = EvaluationDelete { allocations: vec![FIRST], ..EvaluationDelete::default() };
-        assert_eq!(find(&state, &on(31)).first(), Some(&Command::EvaluationDelete(first)));
+        let cutoffs_on_day = |day: i64| Cutoffs::new(&GcConfig::default(), AgePolicy::Any, at_hour(24 * day));
+        assert_eq!(find(&state, &cutoffs_on_day(365)), [], "its node would run the job again");
+        let deregister = NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() };
+        apply(&mut state, 24 * 20, Command::NodeDeregister(deregister));
+        assert_eq!(find(&state, &cutoffs_on_day(30)), [], "the node may register again");
+        let delete_first = EvaluationDelete { allocations: vec![FIRST], ..EvaluationDelete::default() };
+        assert_eq!(find(&state, &cutoffs_on_day(31)).first(), Some(&Command::EvaluationDelete(delete_first)));
     }
 
     #[test]
@@ -292,7 +300,7 @@ mod tests {
     fn an_allocation_with_a_sticky_disk_is_retained_until_its_successor_starts() {
         let mut group = TaskGroup { name: "db".into(), count: 1, ..TaskGroup::default() };
         let job = |group: &TaskGroup| Job { task_groups: vec![group.clone()], ..Job::default() };
-        let keeps_nothing = job(&group);
+        let non_sticky_job = job(&group);
         group.ephemeral_disk.sticky = true;
         let job = job(&group);
         let lost = Allocation {
@@ -302,42 +310,43 @@ mod tests {
             client_status: ClientStatus::Lost,
             ..Allocation::default()
         };
-        let moves = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
-        let drained = Allocation { client_status: ClientStatus::Complete, desired_transition: moves, ..lost.clone() };
+        let migrate = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
+        let drained = Allocation { client_status: ClientStatus::Complete, desired_transition: migrate, ..lost.clone() };
         let preempted =
             Allocation { client_status: ClientStatus::Complete, desired_status: DesiredStatus::Evict, ..lost.clone() };
         let failed =
             Allocation { client_status: ClientStatus::Failed, desired_status: DesiredStatus::Run, ..lost.clone() };
         let replaced = Allocation { next_allocation: SECOND, ..lost.clone() };
         let surplus = Allocation { name: "mysql.db[1]".into(), ..lost.clone() };
-        let is_collectable =
-            |allocation: &Allocation, job| is_allocation_collectable(&State::new(), allocation, job, at(1), at(1));
+        let is_collectable = |allocation: &Allocation, job| {
+            is_allocation_collectable(&State::new(), allocation, job, at_hour(1), at_hour(1))
+        };
         let found = [&lost, &drained, &preempted, &failed, &replaced, &surplus];
         let found = found.map(|allocation| is_collectable(allocation, Some(&job)));
         assert_eq!(found, [false, false, false, false, true, true]);
         assert!(is_collectable(&lost, None), "the job was purged");
-        assert!(is_collectable(&lost, Some(&keeps_nothing)), "no successor inherits its disk");
-        let mut state = placed(JobType::Batch, &[SECOND]);
+        assert!(is_collectable(&lost, Some(&non_sticky_job)), "no successor inherits its disk");
+        let mut state = state_with_allocations(JobType::Batch, &[SECOND]);
         for status in [ClientStatus::Pending, ClientStatus::Unknown] {
             report(&mut state, 1, SECOND, status);
             assert!(
-                !is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)),
+                !is_allocation_collectable(&state, &replaced, Some(&job), at_hour(1), at_hour(1)),
                 "its successor is {status}"
             );
         }
         complete(&mut state, 2, SECOND);
-        assert!(is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)));
+        assert!(is_allocation_collectable(&state, &replaced, Some(&job), at_hour(1), at_hour(1)));
         place(&mut state, vec![Placement { id: FIRST, node_id: NODE, previous: SECOND, ..Placement::default() }]);
         assert!(
-            !is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)),
+            !is_allocation_collectable(&state, &replaced, Some(&job), at_hour(1), at_hour(1)),
             "its successor ended before it received the disk"
         );
         let system = Job { kind: JobType::System, ..job };
-        for (node_id, over) in [(NODE, false), (NodeId([2; 16]), true)] {
+        for (node_id, expected) in [(NODE, false), (NodeId([2; 16]), true)] {
             let lost = Allocation { node_id, ..lost.clone() };
             assert_eq!(
-                is_allocation_collectable(&state, &lost, Some(&system), at(1), at(1)),
-                over,
+                is_allocation_collectable(&state, &lost, Some(&system), at_hour(1), at_hour(1)),
+                expected,
                 "retained only while its node exists"
             );
         }
@@ -353,10 +362,14 @@ mod tests {
             followup_eval_id: id,
             ..Allocation::default()
         };
-        for (status, over) in [(EvaluationStatus::Pending, false), (EvaluationStatus::Complete, true)] {
+        for (status, expected) in [(EvaluationStatus::Pending, false), (EvaluationStatus::Complete, true)] {
             let evaluations = vec![Evaluation { id, job_id: "db".into(), status, ..Evaluation::default() }];
             apply(&mut state, 1, Command::EvaluationUpsert(EvaluationUpsert { evaluations }));
-            assert_eq!(is_allocation_collectable(&state, &lost, Some(&Job::default()), at(1), at(1)), over, "{status}");
+            assert_eq!(
+                is_allocation_collectable(&state, &lost, Some(&Job::default()), at_hour(1), at_hour(1)),
+                expected,
+                "{status}"
+            );
         }
     }
 }

@@ -4,33 +4,36 @@ use nomadd_model::Job;
 use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_finished};
 
 use super::evaluations::{Garbage, is_allocation_collectable, is_collectable};
-use super::{CHUNK, Cutoffs};
+use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
-    let (mut found, mut jobs) = (Garbage::default(), Vec::new());
+    let (mut garbage, mut jobs) = (Garbage::default(), Vec::new());
     for job in state.jobs().filter(|job| is_expired(job, cutoffs) && !state.is_depended_on(job)) {
-        let before = (found.evaluations.len(), found.allocations.len());
-        if !collect(state, job, cutoffs, &mut found) {
-            found.evaluations.truncate(before.0);
-            found.allocations.truncate(before.1);
+        let previous_lengths = (garbage.evaluations.len(), garbage.allocations.len());
+        if !collect(state, job, cutoffs, &mut garbage) {
+            garbage.evaluations.truncate(previous_lengths.0);
+            garbage.allocations.truncate(previous_lengths.1);
             continue;
         }
         jobs.push(JobDeletion { key: JobKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
     }
     // Delete in chunks, or collecting ten thousand jobs would write one enormous log entry.
-    let deletions = jobs.chunks(CHUNK).map(|chunk| Command::JobDelete(JobDelete { jobs: chunk.to_vec() }));
+    let deletions =
+        jobs.chunks(MAX_DELETES_PER_ENTRY).map(|chunk| Command::JobDelete(JobDelete { jobs: chunk.to_vec() }));
     // Delete jobs first: evaluating a job whose results are gone would run its work again.
-    deletions.chain(found.commands()).collect()
+    deletions.chain(garbage.into_commands()).collect()
 }
 
 /// Removes from a deletion the objects of jobs that still exist. Such a job was modified after the scan, and deleting
 /// its results would run its work again.
 pub(super) fn retain_deleted_jobs(state: &State, mut command: Command) -> Command {
     if let Command::EvaluationDelete(delete) = &mut command {
-        let is_gone = |namespace: &str, id: &str| state.job(namespace, id).is_none();
-        let job_is_deleted = |id| state.evaluation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
+        let is_deleted = |namespace: &str, id: &str| state.job(namespace, id).is_none();
+        let job_is_deleted =
+            |id| state.evaluation(id).is_some_and(|object| is_deleted(&object.namespace, &object.job_id));
         delete.evaluations.retain(|id| job_is_deleted(*id));
-        let job_is_deleted = |id| state.allocation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
+        let job_is_deleted =
+            |id| state.allocation(id).is_some_and(|object| is_deleted(&object.namespace, &object.job_id));
         delete.allocations.retain(|id| job_is_deleted(*id));
     }
     command
@@ -41,18 +44,18 @@ fn is_expired(job: &Job, cutoffs: &Cutoffs) -> bool {
 }
 
 /// Adds all evaluations and allocations of a job. Returns false if any of them is not collectable.
-fn collect(state: &State, job: &Job, cutoffs: &Cutoffs, found: &mut Garbage) -> bool {
+fn collect(state: &State, job: &Job, cutoffs: &Cutoffs, garbage: &mut Garbage) -> bool {
     for evaluation in state.evaluations_by_job(&job.namespace, &job.id) {
         if !is_collectable(evaluation, cutoffs.jobs) {
             return false;
         }
-        found.evaluations.push(evaluation.id);
+        garbage.evaluations.push(evaluation.id);
     }
     for allocation in state.allocations_by_job(&job.namespace, &job.id) {
         if !is_allocation_collectable(state, allocation, Some(job), cutoffs.jobs, cutoffs.now) {
             return false;
         }
-        found.allocations.push(allocation.id);
+        garbage.allocations.push(allocation.id);
     }
     true
 }

@@ -94,17 +94,17 @@ mod tests {
     }
 
     #[test]
-    fn every_time_that_an_election_delayed_is_launched() {
+    fn launches_delayed_by_an_election_all_run() {
         assert_eq!(launches(&job("*/2 * * * * * *", 1), at(100), at(107)), [102, 104, 106]);
     }
 
     #[test]
-    fn one_launch_stands_for_all_that_a_long_outage_missed() {
+    fn launches_missed_in_a_long_outage_are_coalesced() {
         assert_eq!(launches(&job("*/2 * * * * * *", 1), at(100), Time(at(90_001).0 + 5)), [90_001]);
     }
 
     #[test]
-    fn a_new_version_replaces_the_timer_and_an_old_event_does_not_move_it_back() {
+    fn a_new_version_resets_the_timer_and_a_stale_event_does_not() {
         let mut timers = Timers::default();
         timers.set(&job("@hourly", 1), at(3600));
         timers.set(&job("@hourly", 1), at(10));

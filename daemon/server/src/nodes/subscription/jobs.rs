@@ -14,47 +14,47 @@ const MAX_CACHED_JOBS: usize = 256;
 /// Larger encodings are not cached.
 const MAX_CACHED_BYTES: usize = 64 << 10;
 /// A job with up to this many groups is sent in full, which lets all nodes share one encoding.
-const MAX_WHOLE_GROUPS: usize = 4;
+const MAX_UNFILTERED_GROUPS: usize = 4;
 
 /// Encoded jobs by their address in memory. The `Weak` keeps the address of a dropped job from being reused.
 #[derive(Debug, Default)]
-pub(crate) struct EncodedJobs(Mutex<BTreeMap<usize, (Weak<Job>, Cached)>>);
+pub(crate) struct EncodedJobs(Mutex<BTreeMap<usize, (Weak<Job>, CachedJob)>>);
 
 #[derive(Clone, Debug)]
-enum Cached {
-    Whole(Bytes),
+enum CachedJob {
+    Encoded(Bytes),
     /// The job without its groups.
-    Header(Arc<Job>),
+    WithoutGroups(Arc<Job>),
 }
 
 impl EncodedJobs {
     /// Encodes a job with at least the named groups.
-    pub(crate) fn encoded_for<'a>(
+    pub(crate) fn encode_with_groups<'a>(
         &self,
         job: &Arc<Job>,
         groups: impl Iterator<Item = &'a Text>,
     ) -> Result<Bytes, CodecError> {
-        match self.cached(job)? {
-            Cached::Whole(encoded) => Ok(encoded),
-            Cached::Header(header) => {
+        match self.get_or_insert(job)? {
+            CachedJob::Encoded(encoded) => Ok(encoded),
+            CachedJob::WithoutGroups(without_groups) => {
                 let names: BTreeSet<&Text> = groups.collect();
                 let task_groups = job.task_groups.iter().filter(|group| names.contains(&group.name)).cloned().collect();
-                encode(&Job { task_groups, ..Job::clone(&header) }).map(Bytes)
+                encode(&Job { task_groups, ..Job::clone(&without_groups) }).map(Bytes)
             }
         }
     }
 
-    fn cached(&self, job: &Arc<Job>) -> Result<Cached, CodecError> {
+    fn get_or_insert(&self, job: &Arc<Job>) -> Result<CachedJob, CodecError> {
         let address = Arc::as_ptr(job) as usize;
         if let Some((_, cached)) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&address) {
             return Ok(cached.clone());
         }
-        let cached = if job.task_groups.len() <= MAX_WHOLE_GROUPS {
-            Cached::Whole(Bytes(encode(&**job)?))
+        let cached = if job.task_groups.len() <= MAX_UNFILTERED_GROUPS {
+            CachedJob::Encoded(Bytes(encode(&**job)?))
         } else {
-            Cached::Header(Arc::new(Job { task_groups: Vec::new(), ..Job::clone(job) }))
+            CachedJob::WithoutGroups(Arc::new(Job { task_groups: Vec::new(), ..Job::clone(job) }))
         };
-        if !matches!(&cached, Cached::Whole(encoded) if encoded.0.len() > MAX_CACHED_BYTES) {
+        if !matches!(&cached, CachedJob::Encoded(encoded) if encoded.0.len() > MAX_CACHED_BYTES) {
             let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             if cache.len() >= MAX_CACHED_JOBS {
                 cache.clear();
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_job_is_encoded_once_and_the_cache_is_bounded() {
         let jobs = EncodedJobs::default();
-        let encoded = |job: &Arc<Job>| jobs.encoded_for(job, std::iter::empty()).unwrap();
+        let encoded = |job: &Arc<Job>| jobs.encode_with_groups(job, std::iter::empty()).unwrap();
         let job = Arc::new(Job { id: "a".into(), ..Job::default() });
         let first = encoded(&job);
         assert_eq!(decode::<Job>(&first.0).unwrap(), *job);
@@ -94,7 +94,7 @@ mod tests {
         let for_one_group = |count: usize| {
             let group = |n| TaskGroup { name: format!("g{n}").into(), ..TaskGroup::default() };
             let job = Arc::new(Job { id: "a".into(), task_groups: (0..count).map(group).collect(), ..Job::default() });
-            EncodedJobs::default().encoded_for(&job, std::iter::once(&Text::from("g7"))).unwrap()
+            EncodedJobs::default().encode_with_groups(&job, std::iter::once(&Text::from("g7"))).unwrap()
         };
         assert_eq!(for_one_group(50), for_one_group(500));
         let sent: Job = decode(&for_one_group(500).0).unwrap();

@@ -6,8 +6,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use super::{
-    Access, ContainerSpec, ContainerUser, Dev, Device, Init, Instruction, Mount, MountFlags, Namespaces, Network,
-    NewPrivileges, Pivot, Privileged, Propagation, Recursion, Seccomp, Share, Source, Streams,
+    Access, BpfInstruction, ContainerSpec, ContainerUser, DevSetup, Device, Init, Mount, MountFlags, NamespaceMode,
+    Namespaces, Network, NewPrivileges, PrivilegeMode, Propagation, Recursion, RootSwitch, Seccomp, Source, Streams,
 };
 use crate::record::{Record, RecordError};
 
@@ -19,18 +19,19 @@ const PROPAGATION: [(Propagation, &str); 3] = [
     (Propagation::HostToTask, "host-to-task"),
     (Propagation::Bidirectional, "bidirectional"),
 ];
-const RECURSION: [(Recursion, &str); 2] = [(Recursion::Only, "only"), (Recursion::Below, "below")];
+const RECURSION: [(Recursion, &str); 2] = [(Recursion::NonRecursive, "only"), (Recursion::Recursive, "below")];
 const NEW_PRIVILEGES: [(NewPrivileges, &str); 2] = [(NewPrivileges::Allow, "allow"), (NewPrivileges::Deny, "deny")];
 const SECCOMP: [(Seccomp, &str); 2] = [(Seccomp::Off, "off"), (Seccomp::Default, "default")];
 const STREAMS: [(Streams, &str); 3] =
-    [(Streams::Logged, "logged"), (Streams::Open, "open"), (Streams::Terminal, "terminal")];
-const DEV: [(Dev, &str); 2] = [(Dev::Own, "own"), (Dev::Mounted, "mounted")];
-const PRIVILEGED: [(Privileged, &str); 2] = [(Privileged::No, "no"), (Privileged::Yes, "yes")];
-const INIT: [(Init, &str); 2] = [(Init::Task, "task"), (Init::Small, "small")];
-const PIVOT: [(Pivot, &str); 2] = [(Pivot::Root, "root"), (Pivot::Chroot, "chroot")];
+    [(Streams::Logged, "logged"), (Streams::StdinOpen, "open"), (Streams::Terminal, "terminal")];
+const DEV: [(DevSetup, &str); 2] = [(DevSetup::Standard, "own"), (DevSetup::Unmanaged, "mounted")];
+const PRIVILEGED: [(PrivilegeMode, &str); 2] =
+    [(PrivilegeMode::Unprivileged, "no"), (PrivilegeMode::Privileged, "yes")];
+const INIT: [(Init, &str); 2] = [(Init::Task, "task"), (Init::Minimal, "small")];
+const PIVOT: [(RootSwitch, &str); 2] = [(RootSwitch::PivotRoot, "root"), (RootSwitch::Chroot, "chroot")];
 
-fn word<T: PartialEq>(words: &[(T, &'static str)], value: &T) -> &'static str {
-    words.iter().find(|(known, _)| known == value).map_or("", |(_, word)| word)
+fn keyword_for<T: PartialEq>(keywords: &[(T, &'static str)], value: &T) -> &'static str {
+    keywords.iter().find(|(known, _)| known == value).map_or("", |(_, keyword)| keyword)
 }
 
 /// Adds one line. A NUL inside a field could inject later fields, such as a mount's host path, so such a line is
@@ -49,18 +50,18 @@ fn path(bytes: &[u8]) -> PathBuf {
 }
 
 /// A cursor over the fields of one line.
-struct Fields<'a> {
+struct FieldCursor<'a> {
     key: &'static str,
     fields: Vec<&'a [u8]>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldCursor<'a> {
     fn new(key: &'static str, value: &'a [u8]) -> Self {
         Self { key, fields: value.split(|byte| *byte == 0).rev().collect() }
     }
 
-    fn invalid(&self, what: &[u8]) -> RecordError {
-        RecordError::Invalid(self.key, String::from_utf8_lossy(what).into_owned())
+    fn invalid(&self, value: &[u8]) -> RecordError {
+        RecordError::Invalid(self.key, String::from_utf8_lossy(value).into_owned())
     }
 
     fn next(&mut self) -> Result<&'a [u8], RecordError> {
@@ -80,22 +81,22 @@ impl<'a> Fields<'a> {
         text.parse().map_err(|_| self.invalid(text.as_bytes()))
     }
 
-    fn word<T: Clone>(&mut self, words: &[(T, &'static str)]) -> Result<T, RecordError> {
+    fn keyword<T: Clone>(&mut self, keywords: &[(T, &'static str)]) -> Result<T, RecordError> {
         let bytes = self.next()?;
-        words
+        keywords
             .iter()
-            .find(|(_, word)| word.as_bytes() == bytes)
+            .find(|(_, keyword)| keyword.as_bytes() == bytes)
             .map(|(value, _)| value.clone())
             .ok_or_else(|| self.invalid(bytes))
     }
 }
 
-fn require<'a>(record: &'a Record, key: &'static str) -> Result<Fields<'a>, RecordError> {
-    record.bytes(key).map(|value| Fields::new(key, value)).ok_or(RecordError::Missing(key))
+fn require<'a>(record: &'a Record, key: &'static str) -> Result<FieldCursor<'a>, RecordError> {
+    record.get_bytes(key).map(|value| FieldCursor::new(key, value)).ok_or(RecordError::Missing(key))
 }
 
 fn paths(record: &Record, key: &str) -> Vec<PathBuf> {
-    record.all(key).map(path).collect()
+    record.get_all(key).map(path).collect()
 }
 
 impl Mount {
@@ -104,12 +105,12 @@ impl Mount {
         let Self { target, source, access, propagation, flags } = self;
         let MountFlags { nosuid, noexec } = flags;
         let flags = format!("{}{}", if *nosuid { "s" } else { "" }, if *noexec { "x" } else { "" });
-        let (access, propagation) = (word(&ACCESS, access), word(&PROPAGATION, propagation));
+        let (access, propagation) = (keyword_for(&ACCESS, access), keyword_for(&PROPAGATION, propagation));
         let mut fields: Vec<&[u8]> = vec![bytes(target), access.as_bytes(), propagation.as_bytes(), flags.as_bytes()];
         let numbers: [String; 4];
         match source {
             Source::Bind { path, recursion } => {
-                fields.extend([b"bind".as_slice(), bytes(path), word(&RECURSION, recursion).as_bytes()]);
+                fields.extend([b"bind".as_slice(), bytes(path), keyword_for(&RECURSION, recursion).as_bytes()]);
             }
             Source::BindBeneath { directory, path } => {
                 fields.extend([b"beneath".as_slice(), bytes(directory), bytes(path)]);
@@ -128,18 +129,18 @@ impl Mount {
     }
 
     /// Reads every mount of a record under the given key.
-    pub fn all_from(record: &Record, key: &'static str) -> Result<Vec<Self>, RecordError> {
-        record.all(key).map(|value| Self::from_fields(Fields::new(key, value))).collect()
+    pub fn all_from_record(record: &Record, key: &'static str) -> Result<Vec<Self>, RecordError> {
+        record.get_all(key).map(|value| Self::from_fields(FieldCursor::new(key, value))).collect()
     }
 
-    fn from_fields(mut fields: Fields<'_>) -> Result<Self, RecordError> {
+    fn from_fields(mut fields: FieldCursor<'_>) -> Result<Self, RecordError> {
         let target = fields.path()?;
-        let access = fields.word(&ACCESS)?;
-        let propagation = fields.word(&PROPAGATION)?;
+        let access = fields.keyword(&ACCESS)?;
+        let propagation = fields.keyword(&PROPAGATION)?;
         let flags = fields.next()?;
         let flags = MountFlags { nosuid: flags.contains(&b's'), noexec: flags.contains(&b'x') };
         let source = match fields.next()? {
-            b"bind" => Source::Bind { path: fields.path()?, recursion: fields.word(&RECURSION)? },
+            b"bind" => Source::Bind { path: fields.path()?, recursion: fields.keyword(&RECURSION)? },
             b"beneath" => Source::BindBeneath { directory: fields.path()?, path: fields.path()? },
             b"tmpfs" => {
                 let size = fields.text()?;
@@ -159,10 +160,10 @@ impl Mount {
     }
 }
 
-impl Share {
+impl NamespaceMode {
     fn push_to(&self, record: &mut Record, key: &str) {
         match self {
-            Self::Own => record.push(key, "own"),
+            Self::Private => record.push(key, "own"),
             Self::Host => record.push(key, "host"),
             Self::Path(path) => push_fields(record, key, &[b"path", bytes(path)]),
         }
@@ -171,7 +172,7 @@ impl Share {
     fn from_record(record: &Record, key: &'static str) -> Result<Self, RecordError> {
         let mut fields = require(record, key)?;
         match fields.next()? {
-            b"own" => Ok(Self::Own),
+            b"own" => Ok(Self::Private),
             b"host" => Ok(Self::Host),
             b"path" => fields.path().map(Self::Path),
             other => Err(fields.invalid(other)),
@@ -212,14 +213,14 @@ impl ContainerUser {
 
     fn from_record(record: &Record) -> Result<Self, RecordError> {
         let key = "container_user";
-        let text = record.text(key).ok_or(RecordError::Missing(key))?;
+        let text = record.get_text(key).ok_or(RecordError::Missing(key))?;
         let numbers: Option<Vec<u32>> = text.split(' ').map(|number| number.parse().ok()).collect();
         match numbers.as_deref() {
             Some([uid, gid, groups @ ..]) => Ok(Self {
                 uid: *uid,
                 gid: *gid,
                 groups: groups.to_vec(),
-                is_dynamic: record.text(DYNAMIC_USER).is_some(),
+                is_dynamic: record.get_text(DYNAMIC_USER).is_some(),
             }),
             _ => Err(RecordError::Invalid(key, text)),
         }
@@ -230,30 +231,30 @@ impl Seccomp {
     /// Releases without custom filters do not recognize this keyword and so reject exec sessions in the task. With a
     /// different filter, a session could do more than the task.
     fn push_to(&self, record: &mut Record) {
-        let Self::Program(program) = self else { return record.push("container_seccomp", word(&SECCOMP, self)) };
+        let Self::Program(program) = self else { return record.push("container_seccomp", keyword_for(&SECCOMP, self)) };
         record.push("container_seccomp", "program");
-        let bytes = |step: &Instruction| {
-            let Instruction { code, yes, no, value } = *step;
+        let bytes = |instruction: &BpfInstruction| {
+            let BpfInstruction { code, jump_true, jump_false, value } = *instruction;
             let ([a, b], [c, d, e, f]) = (code.to_le_bytes(), value.to_le_bytes());
-            [a, b, yes, no, c, d, e, f]
+            [a, b, jump_true, jump_false, c, d, e, f]
         };
         record.push_bytes("container_filter", &program.iter().flat_map(bytes).collect::<Vec<_>>());
     }
 
     fn from_record(record: &Record) -> Result<Self, RecordError> {
         let key = "container_filter";
-        let Some(bytes) = record.bytes(key) else { return require(record, "container_seccomp")?.word(&SECCOMP) };
-        let (steps, rest) = bytes.as_chunks::<8>();
-        if !rest.is_empty() || steps.is_empty() {
+        let Some(bytes) = record.get_bytes(key) else { return require(record, "container_seccomp")?.keyword(&SECCOMP) };
+        let (chunks, rest) = bytes.as_chunks::<8>();
+        if !rest.is_empty() || chunks.is_empty() {
             return Err(RecordError::Invalid(key, format!("{} bytes", bytes.len())));
         }
-        let step = |[a, b, yes, no, c, d, e, f]: &[u8; 8]| Instruction {
+        let instruction = |[a, b, jump_true, jump_false, c, d, e, f]: &[u8; 8]| BpfInstruction {
             code: u16::from_le_bytes([*a, *b]),
-            yes: *yes,
-            no: *no,
+            jump_true: *jump_true,
+            jump_false: *jump_false,
             value: u32::from_le_bytes([*c, *d, *e, *f]),
         };
-        Ok(Self::Program(steps.iter().map(step).collect()))
+        Ok(Self::Program(chunks.iter().map(instruction).collect()))
     }
 }
 
@@ -268,7 +269,7 @@ impl ContainerSpec {
             hostname,
             user,
             capabilities,
-            ambient,
+            ambient_capabilities,
             new_privileges,
             seccomp,
             masked_paths,
@@ -280,12 +281,12 @@ impl ContainerSpec {
             privileged,
             init,
             streams,
-            search,
+            search_dirs,
             pivot,
             apparmor,
         } = self;
         record.push_bytes("container", bytes(root));
-        record.push("container_access", word(&ACCESS, root_access));
+        record.push("container_access", keyword_for(&ACCESS, root_access));
         for mount in mounts {
             mount.push_to(record, "container_mount");
         }
@@ -297,15 +298,18 @@ impl ContainerSpec {
         network.push_to(record);
         record.push_some("container_hostname", hostname.as_deref());
         user.push_to(record);
-        for (list, key) in [(capabilities, "container_capability"), (ambient, "container_ambient")] {
+        for (list, key) in [(capabilities, "container_capability"), (ambient_capabilities, "container_ambient")] {
             for name in list {
                 record.push(key, name);
             }
         }
-        record.push("container_new_privileges", word(&NEW_PRIVILEGES, new_privileges));
+        record.push("container_new_privileges", keyword_for(&NEW_PRIVILEGES, new_privileges));
         seccomp.push_to(record);
-        let lists =
-            [(masked_paths, "container_masked"), (readonly_paths, "container_readonly"), (search, "container_search")];
+        let lists = [
+            (masked_paths, "container_masked"),
+            (readonly_paths, "container_readonly"),
+            (search_dirs, "container_search"),
+        ];
         for (list, key) in lists {
             for path in list {
                 record.push_bytes(key, bytes(path));
@@ -314,66 +318,66 @@ impl ContainerSpec {
         for (name, value) in sysctl {
             push_fields(record, "container_sysctl", &[name.as_bytes(), value.as_bytes()]);
         }
-        record.push("container_dev", word(&DEV, dev));
+        record.push("container_dev", keyword_for(&DEV, dev));
         for Device { host, target } in devices {
             push_fields(record, "container_device", &[bytes(host), bytes(target)]);
         }
         record.push("container_shm", shm_size);
-        record.push("container_privileged", word(&PRIVILEGED, privileged));
-        record.push("container_init", word(&INIT, init));
+        record.push("container_privileged", keyword_for(&PRIVILEGED, privileged));
+        record.push("container_init", keyword_for(&INIT, init));
         if *streams != Streams::default() {
-            record.push("container_streams", word(&STREAMS, streams));
+            record.push("container_streams", keyword_for(&STREAMS, streams));
         }
-        record.push("container_pivot", word(&PIVOT, pivot));
+        record.push("container_pivot", keyword_for(&PIVOT, pivot));
         record.push_some("container_apparmor", apparmor.as_deref());
     }
 
     /// Reads the container of a record, if it has one.
     pub fn from_record(record: &Record) -> Result<Option<Self>, RecordError> {
-        let Some(root) = record.bytes("container") else { return Ok(None) };
-        let names = |key| record.all(key).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+        let Some(root) = record.get_bytes("container") else { return Ok(None) };
+        let names = |key| record.get_all(key).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
         let mut sysctl = std::collections::BTreeMap::new();
-        for value in record.all("container_sysctl") {
-            let mut fields = Fields::new("container_sysctl", value);
+        for value in record.get_all("container_sysctl") {
+            let mut fields = FieldCursor::new("container_sysctl", value);
             sysctl.insert(fields.text()?, fields.text()?);
         }
         let mut devices = Vec::new();
-        for value in record.all("container_device") {
-            let mut fields = Fields::new("container_device", value);
+        for value in record.get_all("container_device") {
+            let mut fields = FieldCursor::new("container_device", value);
             devices.push(Device { host: fields.path()?, target: fields.path()? });
         }
         Ok(Some(Self {
             root: path(root),
-            root_access: require(record, "container_access")?.word(&ACCESS)?,
-            mounts: Mount::all_from(record, "container_mount")?,
+            root_access: require(record, "container_access")?.keyword(&ACCESS)?,
+            mounts: Mount::all_from_record(record, "container_mount")?,
             namespaces: Namespaces {
-                pid: Share::from_record(record, "container_pid")?,
-                ipc: Share::from_record(record, "container_ipc")?,
-                uts: Share::from_record(record, "container_uts")?,
-                cgroup: Share::from_record(record, "container_cgroup")?,
+                pid: NamespaceMode::from_record(record, "container_pid")?,
+                ipc: NamespaceMode::from_record(record, "container_ipc")?,
+                uts: NamespaceMode::from_record(record, "container_uts")?,
+                cgroup: NamespaceMode::from_record(record, "container_cgroup")?,
                 network: Network::from_record(record)?,
             },
-            hostname: record.text("container_hostname"),
+            hostname: record.get_text("container_hostname"),
             user: ContainerUser::from_record(record)?,
             capabilities: names("container_capability"),
-            ambient: names("container_ambient"),
-            new_privileges: require(record, "container_new_privileges")?.word(&NEW_PRIVILEGES)?,
+            ambient_capabilities: names("container_ambient"),
+            new_privileges: require(record, "container_new_privileges")?.keyword(&NEW_PRIVILEGES)?,
             seccomp: Seccomp::from_record(record)?,
             masked_paths: paths(record, "container_masked"),
             readonly_paths: paths(record, "container_readonly"),
             sysctl,
-            dev: require(record, "container_dev")?.word(&DEV)?,
+            dev: require(record, "container_dev")?.keyword(&DEV)?,
             devices,
             shm_size: record.require("container_shm")?,
-            privileged: require(record, "container_privileged")?.word(&PRIVILEGED)?,
-            init: require(record, "container_init")?.word(&INIT)?,
-            streams: match record.bytes("container_streams") {
+            privileged: require(record, "container_privileged")?.keyword(&PRIVILEGED)?,
+            init: require(record, "container_init")?.keyword(&INIT)?,
+            streams: match record.get_bytes("container_streams") {
                 None => Streams::default(),
-                Some(value) => Fields::new("container_streams", value).word(&STREAMS)?,
+                Some(value) => FieldCursor::new("container_streams", value).keyword(&STREAMS)?,
             },
-            search: paths(record, "container_search"),
-            pivot: require(record, "container_pivot")?.word(&PIVOT)?,
-            apparmor: record.text("container_apparmor"),
+            search_dirs: paths(record, "container_search"),
+            pivot: require(record, "container_pivot")?.keyword(&PIVOT)?,
+            apparmor: record.get_text("container_apparmor"),
         }))
     }
 }
@@ -387,28 +391,30 @@ mod tests {
         let mut spec = ContainerSpec::new("/r o o t");
         spec.mounts.push(Mount::bind("/a\nb", "/c", Access::ReadOnly));
         let tmpfs = Source::Tmpfs { size: Some(5), mode: 0o1777, uid: 1, gid: 2 };
-        spec.mounts
-            .push(Mount { propagation: Propagation::Bidirectional, ..Mount::kernel(tmpfs, "/t", Access::ReadWrite) });
+        spec.mounts.push(Mount {
+            propagation: Propagation::Bidirectional,
+            ..Mount::kernel_fs(tmpfs, "/t", Access::ReadWrite)
+        });
         let source = Source::BindBeneath { directory: "/d".into(), path: "x".into() };
         spec.mounts.push(Mount { source, ..Mount::bind("", "/t", Access::ReadWrite) });
-        spec.namespaces.ipc = Share::Path("/proc/1/ns/ipc".into());
+        spec.namespaces.ipc = NamespaceMode::Path("/proc/1/ns/ipc".into());
         spec.namespaces.network = Network::Path("/run/netns/x".into());
         spec.hostname = Some("h".into());
         spec.apparmor = Some("p".into());
         spec.user = ContainerUser { uid: 1, gid: 2, groups: vec![3, 4], is_dynamic: true };
-        spec.ambient.insert("CAP_CHOWN".into());
+        spec.ambient_capabilities.insert("CAP_CHOWN".into());
         spec.sysctl.insert("net.core.somaxconn".into(), "1 2".into());
         spec.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
-        spec.search = vec!["/local".into()];
-        (spec.init, spec.pivot, spec.seccomp) = (Init::Small, Pivot::Chroot, Seccomp::Default);
+        spec.search_dirs = vec!["/local".into()];
+        (spec.init, spec.pivot, spec.seccomp) = (Init::Minimal, RootSwitch::Chroot, Seccomp::Default);
         let round_trip = |spec: &ContainerSpec| {
             let mut record = Record::new("x");
             spec.push_to(&mut record);
             ContainerSpec::from_record(&Record::decode(&record.encode()).unwrap()).unwrap()
         };
         assert_eq!(round_trip(&spec), Some(spec.clone()));
-        let step = Instruction { code: 0x15, yes: 10, no: 92, value: 0x0a5c_0000 };
-        (spec.streams, spec.seccomp) = (Streams::Terminal, Seccomp::Program(vec![step; 3]));
+        let instruction = BpfInstruction { code: 0x15, jump_true: 10, jump_false: 92, value: 0x0a5c_0000 };
+        (spec.streams, spec.seccomp) = (Streams::Terminal, Seccomp::Program(vec![instruction; 3]));
         assert_eq!(round_trip(&spec), Some(spec));
         assert_eq!(ContainerSpec::from_record(&Record::new("x")), Ok(None));
     }
@@ -418,7 +424,7 @@ mod tests {
         let changes: [fn(&mut ContainerSpec); 5] = [
             |spec| spec.mounts.push(Mount::bind("/a", "/x\0rw\0private\0\0bind\0/\0below", Access::ReadOnly)),
             |spec| spec.devices.push(Device { host: "/dev/a\0/b".into(), target: "/c".into() }),
-            |spec| spec.namespaces.ipc = Share::Path("/a\0b".into()),
+            |spec| spec.namespaces.ipc = NamespaceMode::Path("/a\0b".into()),
             |spec| spec.namespaces.network = Network::Path("/a\0b".into()),
             |spec| drop(spec.sysctl.insert("a\0b".into(), "c".into())),
         ];
@@ -431,9 +437,9 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_word_is_an_error() {
+    fn rejects_an_unknown_keyword() {
         let mut record = Record::new("x");
         record.push("m", "/t\0rw\0private\0\0magic");
-        assert_eq!(Mount::all_from(&record, "m"), Err(RecordError::Invalid("m", "magic".into())));
+        assert_eq!(Mount::all_from_record(&record, "m"), Err(RecordError::Invalid("m", "magic".into())));
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, NUMBER_OFFSET, RETURN_ENOSYS, RETURN_EPERM};
-use crate::container::Instruction;
+use crate::container::BpfInstruction;
 
 /// The kernel's limit, `BPF_MAXINSNS`.
 const MAX_INSTRUCTIONS: usize = 4096;
@@ -63,29 +63,29 @@ pub struct Filter {
     pub rules: Vec<Rule>,
 }
 
-fn instruction(code: u32, value: u32) -> Instruction {
-    Instruction { code: code as u16, yes: 0, no: 0, value }
+fn instruction(code: u32, value: u32) -> BpfInstruction {
+    BpfInstruction { code: code as u16, jump_true: 0, jump_false: 0, value }
 }
 
-fn load(offset: u32) -> Instruction {
+fn load(offset: u32) -> BpfInstruction {
     instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset)
 }
 
-fn ret(value: u32) -> Instruction {
+fn ret(value: u32) -> BpfInstruction {
     instruction(libc::BPF_RET | libc::BPF_K, value)
 }
 
-fn jump_always(instructions: usize) -> Instruction {
+fn jump_always(instructions: usize) -> BpfInstruction {
     instruction(libc::BPF_JMP | libc::BPF_JA, instructions as u32)
 }
 
-fn jump(code: u32, value: u32, jump_true: u8, jump_false: u8) -> Instruction {
-    Instruction { yes: jump_true, no: jump_false, ..instruction(libc::BPF_JMP | code | libc::BPF_K, value) }
+fn jump(code: u32, value: u32, jump_true: u8, jump_false: u8) -> BpfInstruction {
+    BpfInstruction { jump_true, jump_false, ..instruction(libc::BPF_JMP | code | libc::BPF_K, value) }
 }
 
 impl Filter {
     /// Compiles the filter, or returns the reason if it exceeds the kernel's limit.
-    pub fn compile(&self) -> Result<Vec<Instruction>, String> {
+    pub fn compile(&self) -> Result<Vec<BpfInstruction>, String> {
         let Self { default, rules } = self;
         // As in libseccomp, the first unconditional rule for a call overrides all its other rules.
         let mut unconditional: BTreeMap<u32, u32> = BTreeMap::new();
@@ -136,7 +136,7 @@ impl Filter {
 }
 
 /// Compiles conditions that fall through if all hold, and otherwise skip the return instruction that follows them.
-fn compile_conditions(conditions: &[Condition]) -> Vec<Instruction> {
+fn compile_conditions(conditions: &[Condition]) -> Vec<BpfInstruction> {
     let blocks: Vec<_> = conditions.iter().map(compile_condition).collect();
     let mut remaining: usize = blocks.iter().map(Vec::len).sum();
     let mut instructions = Vec::with_capacity(remaining);
@@ -154,10 +154,10 @@ fn compile_conditions(conditions: &[Condition]) -> Vec<Instruction> {
 
 /// Compiles one condition. It falls through if it holds, and otherwise reaches a `jump_always` whose target the caller
 /// sets. Classic BPF has 32-bit registers, so the upper half of the argument is compared first.
-fn compile_condition(condition: &Condition) -> Vec<Instruction> {
+fn compile_condition(condition: &Condition) -> Vec<BpfInstruction> {
     let Condition { argument, comparison, mask, value } = condition;
     let (low, high) = (ARGUMENTS_OFFSET + 8 * u32::from(*argument), ARGUMENTS_OFFSET + 8 * u32::from(*argument) + 4);
-    let half = |offset, shift: u32| -> Vec<Instruction> {
+    let half = |offset, shift: u32| -> Vec<BpfInstruction> {
         let mask = (mask >> shift) as u32;
         let apply_mask = (mask != u32::MAX).then(|| instruction(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask));
         std::iter::once(load(offset)).chain(apply_mask).collect()

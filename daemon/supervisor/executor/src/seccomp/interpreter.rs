@@ -1,16 +1,16 @@
 //! An interpreter for the instructions that the compiler emits, so that tests can check a filter without installing it.
 
 use super::{ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, NUMBER_OFFSET};
-use crate::container::Instruction;
+use crate::container::BpfInstruction;
 
 /// Returns the `SECCOMP_RET_*` action of a compiled filter for one native system call.
-pub fn interpret(program: &[Instruction], number: u32, arguments: [u64; 6]) -> u32 {
+pub fn interpret(program: &[BpfInstruction], number: u32, arguments: [u64; 6]) -> u32 {
     interpret_for_architecture(program, NATIVE_ARCHITECTURE, number, arguments)
 }
 
 /// Like [`interpret`], for a call with the given `AUDIT_ARCH_*` value.
 pub(super) fn interpret_for_architecture(
-    program: &[Instruction],
+    program: &[BpfInstruction],
     architecture: u32,
     number: u32,
     arguments: [u64; 6],
@@ -24,9 +24,9 @@ pub(super) fn interpret_for_architecture(
         }
     };
     let (mut program_counter, mut accumulator) = (0_usize, 0_u32);
-    while let Some(&Instruction { code, yes, no, value }) = program.get(program_counter) {
+    while let Some(&BpfInstruction { code, jump_true, jump_false, value }) = program.get(program_counter) {
         program_counter += 1;
-        let branch = |is_taken: bool| usize::from(if is_taken { yes } else { no });
+        let branch = |is_taken: bool| usize::from(if is_taken { jump_true } else { jump_false });
         let (class, operation) = (u32::from(code) & 0x07, u32::from(code) & 0xf0);
         match (class, operation) {
             (libc::BPF_RET, _) => return value,

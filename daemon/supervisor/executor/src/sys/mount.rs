@@ -27,40 +27,40 @@ fn c_path(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes()).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-fn descriptor(result: libc::c_long) -> io::Result<OwnedFd> {
+fn check_fd(result: libc::c_long) -> io::Result<OwnedFd> {
     let fd = check(result as libc::c_int)?;
     // SAFETY: the kernel has just created this descriptor; nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-fn done(result: libc::c_long) -> io::Result<()> {
+fn check_status(result: libc::c_long) -> io::Result<()> {
     check(result as libc::c_int).map(drop)
 }
 
 /// Whether an operation includes submounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
+pub enum MountScope {
     /// Only the mount itself.
-    One,
+    Single,
     /// The mount and its submounts.
-    Below,
+    Recursive,
 }
 
-impl Extent {
+impl MountScope {
     fn flag(self) -> libc::c_int {
         match self {
-            Self::One => 0,
-            Self::Below => AT_RECURSIVE,
+            Self::Single => 0,
+            Self::Recursive => AT_RECURSIVE,
         }
     }
 }
 
 /// Returns a detached clone of the mount at a path.
-pub fn copy_path(path: &Path, extent: Extent) -> io::Result<OwnedFd> {
+pub fn clone_tree(path: &Path, scope: MountScope) -> io::Result<OwnedFd> {
     let path = c_path(path)?;
-    let flags = OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC | extent.flag();
+    let flags = OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC | scope.flag();
     // SAFETY: the path is a string that outlives the call.
-    descriptor(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })
+    check_fd(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })
 }
 
 /// Attaches a detached tree at the location that `to` refers to.
@@ -68,18 +68,18 @@ pub fn attach(tree: impl AsFd, to: impl AsFd) -> io::Result<()> {
     let (tree, to) = (tree.as_fd().as_raw_fd(), to.as_fd().as_raw_fd());
     let (empty, flags) = (c"".as_ptr(), MOVE_FROM_EMPTY_PATH | MOVE_TO_EMPTY_PATH);
     // SAFETY: the empty path is a static string.
-    done(unsafe { libc::syscall(libc::SYS_move_mount, tree, empty, to, empty, flags) })
+    check_status(unsafe { libc::syscall(libc::SYS_move_mount, tree, empty, to, empty, flags) })
 }
 
 /// Adds attributes to a mount.
-pub fn set(tree: impl AsFd, attributes: u64, extent: Extent) -> io::Result<()> {
+pub fn set_attributes(tree: impl AsFd, attributes: u64, scope: MountScope) -> io::Result<()> {
     // The fields of the kernel's struct mount_attr: set, clear, propagation, user namespace.
-    let change = [attributes, 0, 0, 0];
-    let flags = libc::AT_EMPTY_PATH | extent.flag();
+    let mount_attr = [attributes, 0, 0, 0];
+    let flags = libc::AT_EMPTY_PATH | scope.flag();
     let tree = tree.as_fd().as_raw_fd();
     // SAFETY: the array outlives the call and its size is given.
-    done(unsafe {
-        libc::syscall(libc::SYS_mount_setattr, tree, c"".as_ptr(), flags, change.as_ptr(), size_of_val(&change))
+    check_status(unsafe {
+        libc::syscall(libc::SYS_mount_setattr, tree, c"".as_ptr(), flags, mount_attr.as_ptr(), size_of_val(&mount_attr))
     })
 }
 

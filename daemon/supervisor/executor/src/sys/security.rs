@@ -13,13 +13,13 @@ pub fn unshare(flags: libc::c_int) -> io::Result<()> {
 }
 
 /// Joins the namespace of a namespace file, or the given kinds of namespaces of a pidfd's process.
-pub fn join(fd: impl AsFd, flags: libc::c_int) -> io::Result<()> {
+pub fn join_namespaces(fd: impl AsFd, flags: libc::c_int) -> io::Result<()> {
     // SAFETY: integers; this process has one thread.
     check(unsafe { libc::setns(fd.as_fd().as_raw_fd(), flags) }).map(drop)
 }
 
 /// Opens a pidfd.
-pub fn process(pid: i32) -> io::Result<OwnedFd> {
+pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers; the new descriptor has no other owner.
     unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as libc::c_int)?)) }
 }
@@ -59,11 +59,11 @@ pub fn keep_capabilities() -> io::Result<()> {
 }
 
 /// The kernel's `_LINUX_CAPABILITY_VERSION_3`: sets of 64 bits.
-const VERSION_3: u32 = 0x2008_0522;
+const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
 
 /// Returns this process's permitted capabilities as a bit mask.
-pub fn permitted() -> io::Result<u64> {
-    let mut header = [VERSION_3, 0];
+pub fn permitted_capabilities() -> io::Result<u64> {
+    let mut header = [CAPABILITY_VERSION_3, 0];
     // The effective, permitted and inheritable sets, for the low and the high 32 bits.
     let mut data = [[0_u32; 3]; 2];
     // SAFETY: both arrays have the layout that version 3 requires and outlive the call.
@@ -73,7 +73,7 @@ pub fn permitted() -> io::Result<u64> {
 
 /// Sets this process's capabilities from bit masks.
 pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
-    let header = [VERSION_3, 0];
+    let header = [CAPABILITY_VERSION_3, 0];
     let half = |bits: u64, shift: u32| (bits >> shift) as u32;
     // Two of the kernel's struct __user_cap_data_struct: effective, permitted, inheritable of the low and high half.
     let data = [0, 32].map(|shift| [half(permitted, shift), half(permitted, shift), half(inheritable, shift)]);
@@ -84,7 +84,7 @@ pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
 /// Drops all capabilities except `CAP_KILL`.
 pub fn retain_only_cap_kill() -> io::Result<()> {
     const CAP_KILL: u64 = 5;
-    set_capabilities(permitted()? & (1 << CAP_KILL), 0)
+    set_capabilities(permitted_capabilities()? & (1 << CAP_KILL), 0)
 }
 
 /// Adds a permitted and inheritable capability to the ambient set, so that it survives exec.
@@ -95,7 +95,7 @@ pub fn raise_ambient(capability: u32) -> io::Result<()> {
 }
 
 /// Sets `no_new_privs`, so that exec cannot gain privileges.
-pub fn no_new_privileges() -> io::Result<()> {
+pub fn set_no_new_privs() -> io::Result<()> {
     // SAFETY: prctl with integers.
     check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }).map(drop)
 }
@@ -107,7 +107,7 @@ pub fn set_undumpable() {
 }
 
 /// Installs a seccomp filter.
-pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
+pub fn install_seccomp_filter(program: &[libc::sock_filter]) -> io::Result<()> {
     let header = libc::sock_fprog { len: program.len() as libc::c_ushort, filter: program.as_ptr().cast_mut() };
     // SAFETY: the header points to a live program of the given length, which the kernel only reads.
     check(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &header) } as libc::c_int)
@@ -116,7 +116,7 @@ pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
 
 /// Executes the program that a descriptor refers to. Returns only on an error.
 pub fn execute_descriptor(program: impl AsFd, argv: &[CString], env: &[CString]) -> io::Error {
-    let (argv, env) = (super::pointers(argv), super::pointers(env));
+    let (argv, env) = (super::null_terminated_pointers(argv), super::null_terminated_pointers(env));
     let (program, empty) = (program.as_fd().as_raw_fd(), c"".as_ptr());
     // SAFETY: the arrays are null-terminated and hold pointers to strings that outlive the call.
     unsafe { libc::syscall(libc::SYS_execveat, program, empty, argv.as_ptr(), env.as_ptr(), libc::AT_EMPTY_PATH) };

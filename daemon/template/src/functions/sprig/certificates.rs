@@ -29,27 +29,27 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     exact("sprig_buildCustomCert", 2, |c| {
         let decode = |index| Ok(Value::from_bytes(decode_base64(&STANDARD, c.str(index)?)?).to_string());
-        let pair = certificate(&decode(0)?, &decode(1)?);
+        let pair = certificate_record(&decode(0)?, &decode(1)?);
         issuer(&pair).map(|_| pair)
     }),
     exact("sprig_genCAWithKey", 3, |c| {
-        let mut params = params(c.str(0)?, Vec::new(), c.count(1)?)?;
+        let mut params = certificate_params(c.str(0)?, Vec::new(), c.count(1)?)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages.push(KeyUsagePurpose::KeyCertSign);
         self_signed(&params, c.str(2)?)
     }),
     exact("sprig_genSelfSignedCertWithKey", 5, |c| self_signed(&leaf_params(c)?, c.str(4)?)),
     exact("sprig_genSignedCertWithKey", 6, |c| {
-        let signed = leaf_params(c)?.signed_by(&key(c.str(5)?)?, &issuer(c.value(4))?).map_err(CallError::new)?;
-        Ok(certificate(&signed.pem(), c.str(5)?))
+        let signed = leaf_params(c)?.signed_by(&parse_key(c.str(5)?)?, &issuer(c.value(4))?).map_err(CallError::new)?;
+        Ok(certificate_record(&signed.pem(), c.str(5)?))
     }),
 ];
 
-fn certificate(certificate: &str, key: &str) -> Value {
+fn certificate_record(certificate: &str, key: &str) -> Value {
     Value::record("certificate", vec![("Cert", certificate.into()), ("Key", key.into())])
 }
 
-fn key(pem: &str) -> CallResult<KeyPair> {
+fn parse_key(pem: &str) -> CallResult<KeyPair> {
     KeyPair::from_pem(pem).map_err(|_| CallError::new("the key must be PEM in PKCS #8 (BEGIN PRIVATE KEY)"))
 }
 
@@ -57,20 +57,20 @@ fn issuer(pair: &Value) -> CallResult<Issuer<'static, KeyPair>> {
     let Some((certificate, key_pem)) = pair.field("Cert").zip(pair.field("Key")) else {
         fail!("expected a certificate, got {}", pair.type_name());
     };
-    Issuer::from_ca_cert_pem(&certificate.to_string(), key(&key_pem.to_string())?).map_err(CallError::new)
+    Issuer::from_ca_cert_pem(&certificate.to_string(), parse_key(&key_pem.to_string())?).map_err(CallError::new)
 }
 
 fn self_signed(params: &CertificateParams, key_pem: &str) -> CallResult {
-    Ok(certificate(&params.self_signed(&key(key_pem)?).map_err(CallError::new)?.pem(), key_pem))
+    Ok(certificate_record(&params.self_signed(&parse_key(key_pem)?).map_err(CallError::new)?.pem(), key_pem))
 }
 
 /// The arguments `name ips dns_names days`.
 fn leaf_params(call: &Call<'_>) -> CallResult<CertificateParams> {
     let names = call.list(1)?.iter().chain(call.list(2)?).map(Value::to_string).collect();
-    params(call.str(0)?, names, call.count(3)?)
+    certificate_params(call.str(0)?, names, call.count(3)?)
 }
 
-fn params(common_name: &str, alternative_names: Vec<String>, days: usize) -> CallResult<CertificateParams> {
+fn certificate_params(common_name: &str, alternative_names: Vec<String>, days: usize) -> CallResult<CertificateParams> {
     if days > MAX_DAYS {
         fail!("a certificate is valid for at most {MAX_DAYS} days");
     }

@@ -2,7 +2,7 @@
 
 use crate::error::{CallResult, fail};
 use crate::functions::collections::{Conflict, merge_all};
-use crate::functions::{Call, Function, between, builtin, exact, store, variadic};
+use crate::functions::{Call, Function, between, builtin, exact, insert_checked, variadic};
 use crate::value::{MapKind, Value};
 
 macro_rules! with_must_variants {
@@ -17,7 +17,7 @@ pub(super) static FUNCTIONS: &[Function] = with_must_variants![
     variadic("sprig_concat", 0, concat),
     variadic("sprig_dict", 0, dict),
     exact("sprig_get", 2, |c| Ok(c.map(0)?.get(c.str(1)?).unwrap_or("".into()))),
-    exact("sprig_set", 3, |c| store(c.map(0)?, c.str(1)?, c.value(2)).map(|()| c.value(0).clone())),
+    exact("sprig_set", 3, |c| insert_checked(c.map(0)?, c.str(1)?, c.value(2)).map(|()| c.value(0).clone())),
     exact("sprig_unset", 2, unset),
     exact("sprig_hasKey", 2, |c| Ok(c.map(0)?.get(c.str(1)?).is_some().into())),
     variadic("sprig_pluck", 1, pluck),
@@ -40,7 +40,7 @@ pub(super) static FUNCTIONS: &[Function] = with_must_variants![
     "sprig_has" "sprig_mustHas" 2 2 => |c| Ok(c.list(1)?.contains(c.value(0)).into()),
     "sprig_slice" "sprig_mustSlice" 1 3 => builtin::slice,
     "sprig_chunk" "sprig_mustChunk" 2 2 => chunk,
-    "sprig_compact" "sprig_mustCompact" 1 1 => |c| Ok(Value::list(c.list(0)?.iter().filter(|item| item.is_true()))),
+    "sprig_compact" "sprig_mustCompact" 1 1 => |c| Ok(Value::list(c.list(0)?.iter().filter(|item| item.is_truthy()))),
     "sprig_merge" "sprig_mustMerge" 1 usize::MAX => |c| merge_all(c, Conflict::Keep),
     "sprig_mergeOverwrite" "sprig_mustMergeOverwrite" 1 usize::MAX => |c| merge_all(c, Conflict::Overwrite),
     "sprig_deepCopy" "sprig_mustDeepCopy" 1 1 => |c| Ok(c.value(0).deep_copy()),

@@ -5,13 +5,13 @@ use crate::functions::{Call, Function, between, exact, variadic};
 use crate::value::Value;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    between("sprig_default", 1, 2, |c| Ok(c.value(usize::from(c.value(1).is_true())).clone())),
-    exact("sprig_empty", 1, |c| Ok((!c.value(0).is_true()).into())),
+    between("sprig_default", 1, 2, |c| Ok(c.value(usize::from(c.value(1).is_truthy())).clone())),
+    exact("sprig_empty", 1, |c| Ok((!c.value(0).is_truthy()).into())),
     variadic("sprig_coalesce", 0, |c| {
-        Ok(c.arguments.iter().find(|value| value.is_true()).map_or(Value::Nil, Into::into))
+        Ok(c.arguments.iter().find(|value| value.is_truthy()).map_or(Value::Nil, Into::into))
     }),
-    variadic("sprig_all", 0, |c| Ok(c.arguments.iter().all(Value::is_true).into())),
-    variadic("sprig_any", 0, |c| Ok(c.arguments.iter().any(Value::is_true).into())),
+    variadic("sprig_all", 0, |c| Ok(c.arguments.iter().all(Value::is_truthy).into())),
+    variadic("sprig_any", 0, |c| Ok(c.arguments.iter().any(Value::is_truthy).into())),
     exact("sprig_ternary", 3, |c| match c.value(2) {
         Value::Bool(condition) => Ok(c.value(usize::from(!condition)).clone()),
         _ => Err(c.wrong_type(2, "bool")),

@@ -2,46 +2,46 @@
 
 use super::random_below;
 use crate::error::{CallResult, fail};
-use crate::functions::numbers::{nonzero_divisor, sequence};
+use crate::functions::numbers::{division_result, sequence};
 use crate::functions::{Call, Function, between, exact, variadic};
 use crate::value::Value;
 
 pub(super) static FUNCTIONS: &[Function] = &[
     exact("sprig_atoi", 1, |c| Ok(Value::Int(c.str(0)?.parse().unwrap_or(0)))),
-    exact("sprig_int", 1, |c| Ok(int(c.value(0)).into())),
-    exact("sprig_int64", 1, |c| Ok(int(c.value(0)).into())),
-    exact("sprig_float64", 1, |c| Ok(float(c.value(0)).into())),
+    exact("sprig_int", 1, |c| Ok(to_int(c.value(0)).into())),
+    exact("sprig_int64", 1, |c| Ok(to_int(c.value(0)).into())),
+    exact("sprig_float64", 1, |c| Ok(to_float(c.value(0)).into())),
     exact("sprig_toDecimal", 1, |c| Ok(i64::from_str_radix(&c.value(0).to_string(), 8).unwrap_or(0).into())),
     between("sprig_seq", 0, 3, seq),
     exact("sprig_until", 1, |c| Ok(Value::list(sequence(0, c.int(0)?, c.int(0)?.signum())?))),
     exact("sprig_untilStep", 3, |c| Ok(Value::list(sequence(c.int(0)?, c.int(1)?, c.int(2)?)?))),
-    variadic("sprig_add", 0, |c| integers(c, i64::wrapping_add)),
-    exact("sprig_add1", 1, |c| Ok(int(c.value(0)).wrapping_add(1).into())),
-    exact("sprig_sub", 2, |c| integers(c, i64::wrapping_sub)),
-    exact("sprig_div", 2, |c| nonzero_divisor(int(c.value(0)).checked_div(int(c.value(1))))),
-    exact("sprig_mod", 2, |c| nonzero_divisor(int(c.value(0)).checked_rem(int(c.value(1))))),
-    variadic("sprig_mul", 1, |c| integers(c, i64::wrapping_mul)),
-    variadic("sprig_max", 1, |c| integers(c, i64::max)),
-    variadic("sprig_biggest", 1, |c| integers(c, i64::max)),
-    variadic("sprig_min", 1, |c| integers(c, i64::min)),
-    variadic("sprig_addf", 0, |c| floats(c, |a, b| decimal(a + b))),
-    exact("sprig_add1f", 1, |c| Ok(decimal(float(c.value(0)) + 1.0).into())),
-    variadic("sprig_subf", 1, |c| floats(c, |a, b| decimal(a - b))),
-    variadic("sprig_mulf", 1, |c| floats(c, |a, b| decimal(a * b))),
+    variadic("sprig_add", 0, |c| fold_ints(c, i64::wrapping_add)),
+    exact("sprig_add1", 1, |c| Ok(to_int(c.value(0)).wrapping_add(1).into())),
+    exact("sprig_sub", 2, |c| fold_ints(c, i64::wrapping_sub)),
+    exact("sprig_div", 2, |c| division_result(to_int(c.value(0)).checked_div(to_int(c.value(1))))),
+    exact("sprig_mod", 2, |c| division_result(to_int(c.value(0)).checked_rem(to_int(c.value(1))))),
+    variadic("sprig_mul", 1, |c| fold_ints(c, i64::wrapping_mul)),
+    variadic("sprig_max", 1, |c| fold_ints(c, i64::max)),
+    variadic("sprig_biggest", 1, |c| fold_ints(c, i64::max)),
+    variadic("sprig_min", 1, |c| fold_ints(c, i64::min)),
+    variadic("sprig_addf", 0, |c| fold_floats(c, |a, b| round_to_decimal(a + b))),
+    exact("sprig_add1f", 1, |c| Ok(round_to_decimal(to_float(c.value(0)) + 1.0).into())),
+    variadic("sprig_subf", 1, |c| fold_floats(c, |a, b| round_to_decimal(a - b))),
+    variadic("sprig_mulf", 1, |c| fold_floats(c, |a, b| round_to_decimal(a * b))),
     variadic("sprig_divf", 1, |c| {
-        if c.rest(1).iter().any(|divisor| float(divisor) == 0.0) {
+        if c.rest(1).iter().any(|divisor| to_float(divisor) == 0.0) {
             fail!("division by zero");
         }
-        floats(c, |a, b| a / b)
+        fold_floats(c, |a, b| a / b)
     }),
-    variadic("sprig_maxf", 1, |c| floats(c, f64::max)),
-    variadic("sprig_minf", 1, |c| floats(c, f64::min)),
-    exact("sprig_ceil", 1, |c| Ok(float(c.value(0)).ceil().into())),
-    exact("sprig_floor", 1, |c| Ok(float(c.value(0)).floor().into())),
+    variadic("sprig_maxf", 1, |c| fold_floats(c, f64::max)),
+    variadic("sprig_minf", 1, |c| fold_floats(c, f64::min)),
+    exact("sprig_ceil", 1, |c| Ok(to_float(c.value(0)).ceil().into())),
+    exact("sprig_floor", 1, |c| Ok(to_float(c.value(0)).floor().into())),
     between("sprig_round", 2, 3, |c| {
         let scale = 10_f64.powf(c.int(1)? as f64);
-        let scaled = float(c.value(0)) * scale;
-        let threshold = c.arguments.get(2).map_or(0.5, float);
+        let scaled = to_float(c.value(0)) * scale;
+        let threshold = c.arguments.get(2).map_or(0.5, to_float);
         Ok((if scaled.fract() >= threshold { scaled.ceil() } else { scaled.floor() } / scale).into())
     }),
     exact("sprig_randInt", 2, |c| match (c.int(0)?, c.int(1)?) {
@@ -50,22 +50,23 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
 ];
 
-fn int(value: &Value) -> i64 {
+fn to_int(value: &Value) -> i64 {
     match (value, value.as_str()) {
         (Value::Int(number), _) => *number,
         (_, Some(text)) => {
-            let whole =
+            let integer_part =
                 text.split_once('.').filter(|(_, zeros)| zeros.bytes().all(|b| b == b'0')).map_or(text, |(w, _)| w);
             let prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)];
-            let prefixed = prefixes.into_iter().find_map(|(prefix, radix)| Some((whole.strip_prefix(prefix)?, radix)));
-            let (digits, radix) = prefixed.unwrap_or((whole, 10));
+            let prefixed =
+                prefixes.into_iter().find_map(|(prefix, radix)| Some((integer_part.strip_prefix(prefix)?, radix)));
+            let (digits, radix) = prefixed.unwrap_or((integer_part, 10));
             i64::from_str_radix(digits, radix).unwrap_or(0)
         }
-        (other, None) => float(other) as i64,
+        (other, None) => to_float(other) as i64,
     }
 }
 
-fn float(value: &Value) -> f64 {
+fn to_float(value: &Value) -> f64 {
     match value {
         Value::Int(number) => *number as f64,
         Value::Float(number) => *number,
@@ -75,16 +76,16 @@ fn float(value: &Value) -> f64 {
 }
 
 /// sprig computes in decimal, so that 0.1 + 0.2 is 0.3. Fifteen digits drop the error of the binary operation.
-fn decimal(number: f64) -> f64 {
+fn round_to_decimal(number: f64) -> f64 {
     format!("{number:.14e}").parse().unwrap_or(number)
 }
 
-fn integers(call: &Call<'_>, operation: fn(i64, i64) -> i64) -> CallResult {
-    Ok(call.arguments.iter().map(int).reduce(operation).unwrap_or(0).into())
+fn fold_ints(call: &Call<'_>, operation: fn(i64, i64) -> i64) -> CallResult {
+    Ok(call.arguments.iter().map(to_int).reduce(operation).unwrap_or(0).into())
 }
 
-fn floats(call: &Call<'_>, operation: fn(f64, f64) -> f64) -> CallResult {
-    Ok(call.arguments.iter().map(float).reduce(operation).unwrap_or(0.0).into())
+fn fold_floats(call: &Call<'_>, operation: fn(f64, f64) -> f64) -> CallResult {
+    Ok(call.arguments.iter().map(to_float).reduce(operation).unwrap_or(0.0).into())
 }
 
 /// `seq [start [step]] end`, as the command of that name: the end is included.

@@ -6,7 +6,8 @@ use crate::error::CallResult;
 use crate::functions::{Call, Function, exact};
 use crate::value::{MapKind, Value};
 
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'\\');
+const URL_ESCAPE_SET: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'\\');
 
 pub(super) static FUNCTIONS: &[Function] = &[
     exact("sprig_base", 1, base),
@@ -80,7 +81,7 @@ fn join_url(call: &Call<'_>) -> CallResult {
     let part = |name: &str| map.get(name).map(|value| value.to_string()).unwrap_or_default();
     let wrap_non_empty =
         |before: &str, text: String, after: &str| if text.is_empty() { text } else { format!("{before}{text}{after}") };
-    let escaped = |name: &str| utf8_percent_encode(&part(name), ESCAPED).to_string();
+    let escaped = |name: &str| utf8_percent_encode(&part(name), URL_ESCAPE_SET).to_string();
     let (scheme, path) = (wrap_non_empty("", part("scheme"), ":"), escaped("path"));
     let authority = wrap_non_empty("", part("userinfo"), "@") + &part("host");
     let middle = match part("opaque") {

@@ -2,7 +2,7 @@
 
 use super::random_below;
 use crate::error::{CallResult, fail};
-use crate::functions::text::{self, map_first, regex, split};
+use crate::functions::text::{self, compile_regex, map_first, split};
 use crate::functions::{Call, Function, exact, printf, variadic};
 use crate::limits::MAX_OUTPUT_BYTES;
 use crate::value::{MapKind, Value};
@@ -59,17 +59,17 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("sprig_nindent", 2, |c| Ok(format!("\n{}", indent(c)?).into())),
     exact("sprig_replace", 3, text::replace),
     exact("sprig_plural", 3, |c| Ok(c.str(usize::from(c.int(2)? != 1))?.into())),
-    exact("sprig_split", 2, |c| Ok(numbered(split(c.str(1)?, c.str(0)?)))),
-    exact("sprig_splitn", 3, |c| Ok(numbered(c.str(2)?.splitn(limit(c.int(1)?), c.str(0)?).collect()))),
+    exact("sprig_split", 2, |c| Ok(indexed_map(split(c.str(1)?, c.str(0)?)))),
+    exact("sprig_splitn", 3, |c| Ok(indexed_map(c.str(2)?.splitn(to_limit(c.int(1)?), c.str(0)?).collect()))),
     exact("sprig_splitList", 2, |c| Ok(Value::list(split(c.str(1)?, c.str(0)?)))),
-    exact("sprig_join", 2, |c| Ok(strings(c.value(1)).join(c.str(0)?).into())),
+    exact("sprig_join", 2, |c| Ok(to_strings(c.value(1)).join(c.str(0)?).into())),
     exact("sprig_sortAlpha", 1, |c| {
-        let mut strings = strings(c.value(0));
+        let mut strings = to_strings(c.value(0));
         strings.sort();
         Ok(Value::list(strings))
     }),
     exact("sprig_toString", 1, |c| Ok(c.value(0).to_string().into())),
-    exact("sprig_toStrings", 1, |c| Ok(Value::list(strings(c.value(0))))),
+    exact("sprig_toStrings", 1, |c| Ok(Value::list(to_strings(c.value(0))))),
     exact("sprig_regexMatch", 2, |c| Ok(text::regex_match(c).unwrap_or(false.into()))),
     exact("sprig_mustRegexMatch", 2, text::regex_match),
     exact("sprig_regexFind", 2, find),
@@ -102,26 +102,26 @@ where
 }
 
 /// Converts a count to a limit. A negative count means unlimited.
-fn limit(count: i64) -> usize {
+fn to_limit(count: i64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 fn substring(text: &[u8], start: i64, end: i64) -> Value {
-    let end = limit(end).min(text.len());
-    Value::from_bytes(text[limit(start.max(0)).min(end)..end].to_vec())
+    let end = to_limit(end).min(text.len());
+    Value::from_bytes(text[to_limit(start.max(0)).min(end)..end].to_vec())
 }
 
 fn abbreviate(text: &str, offset: i64, width: i64) -> String {
     let characters: Vec<char> = text.chars().collect();
-    if width < 4 || (offset > 0 && width < 7) || characters.len() <= limit(width) {
+    if width < 4 || (offset > 0 && width < 7) || characters.len() <= to_limit(width) {
         return text.to_owned();
     }
-    let (length, kept) = (characters.len(), limit(width) - 3);
+    let (length, visible_len) = (characters.len(), to_limit(width) - 3);
     let part = |start: usize, end: usize| String::from_iter(&characters[start..end]);
-    match limit(offset.max(0)).min(length - kept) {
-        0..=4 => format!("{}...", part(0, kept)),
-        offset if offset + kept < length => format!("...{}", abbreviate(&part(offset, length), 0, width - 3)),
-        _ => format!("...{}", part(length - kept, length)),
+    match to_limit(offset.max(0)).min(length - visible_len) {
+        0..=4 => format!("{}...", part(0, visible_len)),
+        offset if offset + visible_len < length => format!("...{}", abbreviate(&part(offset, length), 0, width - 3)),
+        _ => format!("...{}", part(length - visible_len, length)),
     }
 }
 
@@ -169,13 +169,13 @@ fn wrap(text: &str, width: usize, newline: &str, long_words: LongWords) -> Value
     result.into()
 }
 
-fn strings(value: &Value) -> Vec<String> {
+fn to_strings(value: &Value) -> Vec<String> {
     let items = if let Value::List(items) = value { &**items } else { std::slice::from_ref(value) };
     items.iter().filter(|item| **item != Value::Nil).map(Value::to_string).collect()
 }
 
 fn format_each(call: &Call<'_>, layout: &str) -> CallResult {
-    let texts = strings(&Value::list(call.arguments)).into_iter();
+    let texts = to_strings(&Value::list(call.arguments)).into_iter();
     let formatted = texts.map(|text| Ok(printf::format(layout, &[text.into()])?.to_string()));
     Ok(formatted.collect::<CallResult<Vec<_>>>()?.join(" ").into())
 }
@@ -185,26 +185,28 @@ fn indent(call: &Call<'_>) -> CallResult<String> {
     Ok(format!("{padding}{}", call.str(1)?.replace('\n', &format!("\n{padding}"))))
 }
 
-fn numbered(parts: Vec<&str>) -> Value {
+fn indexed_map(parts: Vec<&str>) -> Value {
     Value::map(MapKind::Strings, parts.into_iter().enumerate().map(|(index, part)| (format!("_{index}"), part)))
 }
 
 fn find(call: &Call<'_>) -> CallResult {
-    Ok(regex(call.str(0)?)?.find(call.str(1)?).map_or("", |found| found.as_str()).into())
+    Ok(compile_regex(call.str(0)?)?.find(call.str(1)?).map_or("", |found| found.as_str()).into())
 }
 
 fn find_all(call: &Call<'_>) -> CallResult {
-    Ok(Value::list(regex(call.str(0)?)?.find_iter(call.str(1)?).take(limit(call.int(2)?)).map(|found| found.as_str())))
+    Ok(Value::list(
+        compile_regex(call.str(0)?)?.find_iter(call.str(1)?).take(to_limit(call.int(2)?)).map(|found| found.as_str()),
+    ))
 }
 
 fn replace_all(call: &Call<'_>) -> CallResult {
-    Ok((*regex(call.str(0)?)?.replace_all(call.str(1)?, call.str(2)?)).into())
+    Ok((*compile_regex(call.str(0)?)?.replace_all(call.str(1)?, call.str(2)?)).into())
 }
 
 fn replace_literal(call: &Call<'_>) -> CallResult {
-    Ok((*regex(call.str(0)?)?.replace_all(call.str(1)?, regex::NoExpand(call.str(2)?))).into())
+    Ok((*compile_regex(call.str(0)?)?.replace_all(call.str(1)?, regex::NoExpand(call.str(2)?))).into())
 }
 
 fn split_at_matches(call: &Call<'_>) -> CallResult {
-    Ok(Value::list(regex(call.str(0)?)?.splitn(call.str(1)?, limit(call.int(2)?))))
+    Ok(Value::list(compile_regex(call.str(0)?)?.splitn(call.str(1)?, to_limit(call.int(2)?))))
 }

@@ -6,11 +6,11 @@ use crate::error::{CallError, CallResult};
 use crate::functions::{Call, Function, exact};
 use crate::value::Value;
 
-const VERSION: &str = "semver.Version";
+const VERSION_TYPE: &str = "semver.Version";
 
 pub(super) static FUNCTIONS: &[Function] = &[
     exact("sprig_semver", 1, |c| {
-        let version = parse(c.str(0)?)?;
+        let version = parse_version(c.str(0)?)?;
         let fields = vec![
             ("Major", version.major.into()),
             ("Minor", version.minor.into()),
@@ -19,31 +19,31 @@ pub(super) static FUNCTIONS: &[Function] = &[
             ("Metadata", version.build.as_str().into()),
             ("Original", c.value(0).clone()),
         ];
-        Ok(Value::stringer(VERSION, &version.to_string(), fields))
+        Ok(Value::stringer(VERSION_TYPE, &version.to_string(), fields))
     }),
     exact("sprig_semverCompare", 2, |c| {
-        let version = parse(c.str(1)?)?;
+        let version = parse_version(c.str(1)?)?;
         let results: CallResult<Vec<bool>> = c.str(0)?.split("||").map(|terms| matches_all(terms, &version)).collect();
         Ok(results?.contains(&true).into())
     }),
 ];
 
 /// The comparisons that are methods of a version.
-pub(in crate::functions) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
-    let result: fn(i64) -> Value = match name {
-        _ if receiver.type_name() != VERSION => return None,
+pub(in crate::functions) fn call_method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
+    let to_result: fn(i64) -> Value = match name {
+        _ if receiver.type_name() != VERSION_TYPE => return None,
         "Compare" => Value::Int,
         "Equal" => |order| (order == 0).into(),
         "LessThan" => |order| (order < 0).into(),
         "GreaterThan" => |order| (order > 0).into(),
         _ => return None,
     };
-    let other = parse(&call.value(0).to_string());
-    Some(parse(&receiver.to_string()).and_then(|version| Ok(result(version.cmp_precedence(&other?) as i64))))
+    let other = parse_version(&call.value(0).to_string());
+    Some(parse_version(&receiver.to_string()).and_then(|version| Ok(to_result(version.cmp_precedence(&other?) as i64))))
 }
 
 /// Accepts a leading `v`, and fills in a missing minor or patch number.
-fn parse(text: &str) -> CallResult<Version> {
+fn parse_version(text: &str) -> CallResult<Version> {
     let bare = text.trim_start_matches('v');
     let (numbers, suffix) = bare.split_at(bare.find(['-', '+']).unwrap_or(bare.len()));
     let padding = ".0".repeat(2_usize.saturating_sub(numbers.matches('.').count()));
@@ -52,9 +52,9 @@ fn parse(text: &str) -> CallResult<Version> {
 
 fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
     let is_operator = |c: char| "<>=!~^".contains(c);
-    let words: Vec<&str> = terms.split([' ', ',']).filter(|word| !word.is_empty()).collect();
-    let mut rest = words.as_slice();
-    let mut all = true;
+    let tokens: Vec<&str> = terms.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    let mut rest = tokens.as_slice();
+    let mut all_match = true;
     while !rest.is_empty() {
         let (matches, after) = match rest {
             [low, "-", high, after @ ..] => (matches(">=", low, version)? && matches("<=", high, version)?, after),
@@ -67,17 +67,17 @@ fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
             }
             [] => break,
         };
-        all &= matches;
+        all_match &= matches;
         rest = after;
     }
-    Ok(all)
+    Ok(all_match)
 }
 
 fn matches(operator: &str, bound: &str, version: &Version) -> CallResult<bool> {
     let bound = bound.trim_start_matches('v');
     // A bound with a pre-release admits the pre-releases of every version, not only of its own.
     if bound.contains('-') && operator.starts_with(['<', '>']) {
-        let order = version.cmp_precedence(&parse(bound)?);
+        let order = version.cmp_precedence(&parse_version(bound)?);
         return Ok(if order.is_eq() { operator.ends_with('=') } else { order.is_lt() == operator.starts_with('<') });
     }
     let translated = match operator {

@@ -8,15 +8,18 @@ use super::*;
 const NOW: i64 = 1_795_229_692_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 
-fn plain_context() -> Context {
-    Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
-        .unwrap()
+fn no_color_context() -> Context {
+    Context::new(
+        &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+        crate::context::AgentAccess::Required,
+    )
+    .unwrap()
 }
 
 /// Replaces local times with UTC, so that the test passes in every time zone.
-fn in_utc(text: String, times: &[&str]) -> String {
+fn with_utc_times(text: String, times: &[&str]) -> String {
     times.iter().fold(text, |text, time| {
-        let local = text::local(Time::parse_rfc3339(time).unwrap());
+        let local = text::local_time(Time::parse_rfc3339(time).unwrap());
         text.replace(&local, time)
     })
 }
@@ -44,7 +47,7 @@ fn web_allocation() -> AllocationView {
         .unwrap(),
         ..AllocationView::default()
     };
-    view.usage = serde_json::from_value(json!({"Tasks": {"server": {"ResourceUsage": {
+    view.resource_usage = serde_json::from_value(json!({"Tasks": {"server": {"ResourceUsage": {
         "CpuStats": {"TotalTicks": 0.4, "Measured": ["System Mode", "User Mode", "Percent"]},
         "MemoryStats": {"RSS": 18 << 20, "Measured": ["RSS", "Swap"]}}}}}))
     .unwrap();
@@ -52,7 +55,7 @@ fn web_allocation() -> AllocationView {
 }
 
 #[test]
-fn a_running_allocation_is_shown_as_in_nomad() {
+fn running_allocation_matches_nomad_output() {
     let expected = "\
 ID                  = de10d033-0dbc-5395-bfa9-6f2251e35b93
 Eval ID             = 435e6386
@@ -94,21 +97,26 @@ Total Restarts = 0
 Last Restart   = N/A
 
 Recent Events:";
-    let output = text(&web_allocation(), Options { verbose: false, stats: true }, &plain_context(), Time(NOW));
+    let output =
+        format_details(&web_allocation(), Options { verbose: false, stats: true }, &no_color_context(), Time(NOW));
     let (before, events) = output.split_once("Recent Events:").unwrap();
     assert_eq!(format!("{before}Recent Events:"), expected);
     let lines: Vec<&str> = events.trim().lines().skip(1).collect();
-    let words = [
+    let suffixes = [
         "Started     Task started by client",
         "Task Setup  Building Task Directory",
         "Received    Task received by client",
     ];
-    assert!(lines.iter().zip(words).all(|(line, words)| line.ends_with(words)) && lines.len() == 3, "{events}");
+    assert!(
+        lines.iter().zip(suffixes).all(|(line, suffixes)| line.ends_with(suffixes)) && lines.len() == 3,
+        "{events}"
+    );
 }
 
 #[test]
-fn scores_are_shown_when_they_are_asked_for() {
-    let output = text(&web_allocation(), Options { verbose: true, stats: false }, &plain_context(), Time(NOW));
+fn verbose_output_includes_placement_scores() {
+    let output =
+        format_details(&web_allocation(), Options { verbose: true, stats: false }, &no_color_context(), Time(NOW));
     let expected = "\
 Placement Metrics
 Node                                  binpack  job-anti-affinity  node-affinity  node-reschedule-penalty  final score
@@ -126,7 +134,7 @@ fn tasks_are_sorted_by_hook_with_main_tasks_last() {
     view.job = json!({"TaskGroups": [{"Name": "app", "Tasks": [
         task("init", "prestart", false), task("side", "prestart", true), task("after-start", "poststart", false),
         task("cleanup", "poststop", false), {"Name": "main", "Lifecycle": null}]}]});
-    let output = text(&view, Options { verbose: false, stats: false }, &plain_context(), Time(NOW));
+    let output = format_details(&view, Options { verbose: false, stats: false }, &no_color_context(), Time(NOW));
     let titles: Vec<&str> = output.lines().filter(|line| line.starts_with("Task \"")).collect();
     let expected = [
         "Task \"after-start\" (poststart) is \"pending\"",
@@ -139,7 +147,7 @@ fn tasks_are_sorted_by_hook_with_main_tasks_last() {
 }
 
 #[test]
-fn the_short_form_has_the_last_event_of_each_task() {
+fn short_output_shows_the_last_event_of_each_task() {
     let expected = "\
 ID       = de10d033-0dbc-5395-bfa9-6f2251e35b93
 Name     = web.app[0]
@@ -149,23 +157,26 @@ Modified = 2s ago
 Tasks
 Name    State    Last Event  Time                  Lifecycle
 server  running  Started     2026-11-21T02:54:18Z  main";
-    let output = in_utc(block::short(&web_allocation(), false, &plain_context(), Time(NOW)), &["2026-11-21T02:54:18Z"]);
+    let output = with_utc_times(
+        block::format_short(&web_allocation(), false, &no_color_context(), Time(NOW)),
+        &["2026-11-21T02:54:18Z"],
+    );
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(words(&output), words(expected));
 }
 
 #[test]
-fn fixed_ports_are_not_called_dynamic() {
+fn static_ports_are_not_marked_dynamic() {
     let mut view = web_allocation();
     let mut resources = (*view.allocation.allocated_resources).clone();
     resources.shared.networks =
         serde_json::from_value(json!([{"ReservedPorts": [{"Label": "http", "Value": 27418}]}])).unwrap();
     view.allocation.allocated_resources = resources.into();
-    assert!(addresses(&view, &plain_context()).unwrap().ends_with("*http  no       127.0.0.1:27418"));
+    assert!(format_addresses(&view, &no_color_context()).unwrap().ends_with("*http  no       127.0.0.1:27418"));
 }
 
 #[test]
-fn figures_have_three_digits() {
+fn scores_have_three_significant_digits() {
     for (value, text) in [
         (0.07934, "0.0793"),
         (-1.0, "-1"),
@@ -175,6 +186,6 @@ fn figures_have_three_digits() {
         (1234.5, "1.23e+03"),
         (0.00001, "1e-05"),
     ] {
-        assert_eq!(three_digits(value), text);
+        assert_eq!(three_significant_digits(value), text);
     }
 }

@@ -4,9 +4,12 @@ use serde_json::json;
 
 use super::*;
 
-fn plain_context() -> Context {
-    Context::new(&crate::context::Global { no_color: true, ..Default::default() }, crate::context::Needs::Agent)
-        .unwrap()
+fn no_color_context() -> Context {
+    Context::new(
+        &crate::context::GlobalFlags { no_color: true, ..Default::default() },
+        crate::context::AgentAccess::Required,
+    )
+    .unwrap()
 }
 
 fn dev_node() -> NodeView {
@@ -34,7 +37,7 @@ fn dev_node() -> NodeView {
 }
 
 #[test]
-fn a_node_is_shown_as_in_nomad() {
+fn node_matches_nomad_output() {
     let expected = "\
 ID              = cffa1cd8-5716-5634-cb04-73349f2bbd0b
 Name            = dev-node
@@ -71,17 +74,28 @@ CPU            Memory          Disk
 Allocations
 No allocations placed";
     assert_eq!(
-        text(&dev_node(), Options { short: false, stats: false, verbose: false }, &plain_context(), Time(0)),
+        format_details(
+            &dev_node(),
+            Options { short: false, stats: false, verbose: false },
+            &no_color_context(),
+            Time(0)
+        ),
         expected
     );
 }
 
 #[test]
-fn a_short_status_has_no_figures_and_a_verbose_one_has_attributes() {
-    let short = text(&dev_node(), Options { short: true, stats: false, verbose: false }, &plain_context(), Time(0));
+fn short_output_omits_statistics_and_verbose_output_adds_attributes() {
+    let short = format_details(
+        &dev_node(),
+        Options { short: true, stats: false, verbose: false },
+        &no_color_context(),
+        Time(0),
+    );
     assert!(short.ends_with("Drivers         = exec,raw_exec\n\nAllocations\nNo allocations placed"), "{short}");
     assert!(!short.contains("Uptime"), "{short}");
-    let verbose = text(&dev_node(), Options { short: false, stats: true, verbose: true }, &plain_context(), Time(0));
+    let verbose =
+        format_details(&dev_node(), Options { short: false, stats: true, verbose: true }, &no_color_context(), Time(0));
     assert!(!verbose.contains("Driver Status"), "{verbose}");
     assert!(
         verbose.contains(
@@ -112,5 +126,5 @@ fn only_running_allocations_are_counted() {
     let expected = "\
 CPU          Memory         Disk             Alloc Count
 90/5192 MHz  60 MiB/24 GiB  900 MiB/252 GiB  3";
-    assert_eq!(allocated(&view), expected);
+    assert_eq!(format_allocated_resources(&view), expected);
 }

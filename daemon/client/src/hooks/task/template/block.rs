@@ -4,39 +4,41 @@ use std::time::Duration;
 
 use nomadd_model::{Template, TemplateSettings};
 
-use super::error::Problem;
+use super::error::BlockErrorKind;
 use crate::hooks::files::Permissions;
 
 impl Permissions {
     /// A setuid file written by the agent would give a task root privileges, so those bits are rejected.
-    pub(super) fn of(template: &Template) -> Result<Self, Problem> {
+    pub(super) fn from_template(template: &Template) -> Result<Self, BlockErrorKind> {
         let text = if template.perms.is_empty() { "644" } else { &template.perms };
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o1777);
         let id = |id: Option<i64>| {
-            let valid = |id| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(Problem::Owner(id));
+            let valid =
+                |id| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(BlockErrorKind::InvalidOwner(id));
             id.filter(|id| *id >= 0).map(valid).transpose()
         };
-        let mode = mode.ok_or_else(|| Problem::Permissions(text.to_owned()))?;
+        let mode = mode.ok_or_else(|| BlockErrorKind::InvalidPermissions(text.to_owned()))?;
         Ok(Self { mode, uid: id(template.uid)?, gid: id(template.gid)? })
     }
 }
 
 /// The `wait` block: a change is rendered once the data has not changed for `min`, and at the latest after `max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Wait {
+pub(super) struct Debounce {
     pub min: Duration,
     pub max: Duration,
 }
 
-impl Wait {
-    pub fn of(template: &Template, settings: &TemplateSettings) -> Self {
+impl Debounce {
+    pub fn from_template(template: &Template, settings: &TemplateSettings) -> Self {
         let Some(configured) = template.wait.as_ref().filter(|wait| wait.min.is_some() || wait.max.is_some()) else {
             return Self { min: settings.wait.0.to_std(), max: settings.wait.1.to_std() };
         };
         let min = configured.min.unwrap_or(settings.wait.0).to_std();
         let max = configured.max.map_or(min.saturating_mul(4), |max| max.to_std());
-        let (lowest, highest) =
-            settings.wait_bounds.map_or((Duration::ZERO, Duration::MAX), |(l, h)| (l.to_std(), h.to_std()));
+        let (lowest, highest) = settings
+            .wait_bounds
+            .map_or((Duration::ZERO, Duration::MAX), |(lower, upper)| (lower.to_std(), upper.to_std()));
         let clamp = |wait: Duration| wait.min(highest).max(lowest);
         Self { min: clamp(min), max: clamp(max) }
     }
@@ -47,20 +49,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn setuid_modes_are_refused() {
-        let of = |perms: &str| Permissions::of(&Template { perms: perms.into(), uid: Some(-1), ..Template::default() });
-        assert_eq!(of("0600").unwrap(), Permissions { mode: 0o600, uid: None, gid: None });
-        assert!(of("4755").is_err() && of("2755").is_err() && of("rw").is_err());
+    fn rejects_setuid_and_setgid_modes() {
+        let parse = |perms: &str| {
+            Permissions::from_template(&Template { perms: perms.into(), uid: Some(-1), ..Template::default() })
+        };
+        assert_eq!(parse("0600").unwrap(), Permissions { mode: 0o600, uid: None, gid: None });
+        assert!(parse("4755").is_err() && parse("2755").is_err() && parse("rw").is_err());
     }
 
     #[test]
-    fn the_clients_bounds_clamp_the_wait_of_a_job() {
+    fn wait_bounds_clamp_the_wait_of_a_job() {
         let seconds = nomadd_model::Duration::from_secs;
         let settings = TemplateSettings { wait_bounds: Some((seconds(2), seconds(10))), ..TemplateSettings::default() };
         let mut template = Template::default();
-        assert_eq!(Wait::of(&template, &settings), Wait { min: Duration::from_secs(5), max: Duration::from_secs(240) });
+        assert_eq!(
+            Debounce::from_template(&template, &settings),
+            Debounce { min: Duration::from_secs(5), max: Duration::from_secs(240) }
+        );
         let wait = template.wait.get_or_insert_default();
         (wait.min, wait.max) = (Some(seconds(0)), Some(seconds(60)));
-        assert_eq!(Wait::of(&template, &settings), Wait { min: Duration::from_secs(2), max: Duration::from_secs(10) });
+        assert_eq!(
+            Debounce::from_template(&template, &settings),
+            Debounce { min: Duration::from_secs(2), max: Duration::from_secs(10) }
+        );
     }
 }

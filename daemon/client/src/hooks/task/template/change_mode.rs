@@ -29,19 +29,20 @@ pub(super) async fn run_scripts(task: &TaskHandle, scripts: Vec<&ChangeScript>) 
 
 async fn run_script(task: &TaskHandle, script: &ChangeScript) {
     let environment = task.environment();
-    let argv = [&script.command].into_iter().chain(&script.args).map(|word| environment.interpolate(word)).collect();
+    let argv =
+        [&script.command].into_iter().chain(&script.args).map(|argument| environment.interpolate(argument)).collect();
     // The event has the command as the job wrote it, because interpolation may insert secrets.
-    let described = format!("script {} with arguments: [{}]", script.command, script.args.join(" "));
+    let description = format!("script {} with arguments: [{}]", script.command, script.args.join(" "));
     let failure = match task.exec(argv, script.timeout.to_std()).await {
         Ok(ScriptOutput { exit_code: 0, .. }) => {
             return task
-                .emit(TaskEventKind::HookMessage, format!("Template successfully ran {described}. Exit code: 0"))
+                .emit(TaskEventKind::HookMessage, format!("Template successfully ran {description}. Exit code: 0"))
                 .await;
         }
         Ok(ScriptOutput { exit_code, .. }) => {
-            format!("Template ran {described} on change but it exited with code: {exit_code}")
+            format!("Template ran {description} on change but it exited with code: {exit_code}")
         }
-        Err(error) => format!("Template failed to run {described} on change: {error}"),
+        Err(error) => format!("Template failed to run {description} on change: {error}"),
     };
     task.emit(TaskEventKind::HookFailed, failure).await;
     // A task that has exited meanwhile reads the new file at its next start.

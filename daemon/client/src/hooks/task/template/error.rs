@@ -10,14 +10,14 @@ use crate::hooks::files::BadDestination;
 
 /// An error of one `template` block, worded as its task event.
 #[derive(Debug, thiserror::Error)]
-#[error("Template failed{}: {destination}: {problem}", if matches!(.problem, Problem::EnvFile(_)) { " to read environment variables" } else { "" })]
-pub(super) struct Failure {
+#[error("Template failed{}: {destination}: {kind}", if matches!(.kind, BlockErrorKind::EnvFile(_)) { " to read environment variables" } else { "" })]
+pub(super) struct BlockError {
     pub destination: String,
-    pub problem: Problem,
+    pub kind: BlockErrorKind,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Problem {
+pub(super) enum BlockErrorKind {
     #[error("template {0} path escapes alloc directory")]
     Escapes(&'static str),
     #[error("template {0}")]
@@ -25,13 +25,13 @@ pub(super) enum Problem {
     #[error("the value of {0} has a newline, which would add variables to this env file; pass it through toJSON")]
     MultilineMeta(String),
     #[error("cannot read the source {path}: {error}")]
-    Source { path: String, error: io::Error },
+    ReadSource { path: String, error: io::Error },
     #[error("the source {0} is not text in UTF-8; save it in that encoding")]
     SourceEncoding(String),
     #[error("perms = {0:?} is not an octal mode such as \"644\", or has the setuid or setgid bit")]
-    Permissions(String),
+    InvalidPermissions(String),
     #[error("{0} is not a valid uid or gid")]
-    Owner(i64),
+    InvalidOwner(i64),
     #[error(transparent)]
     Engine(#[from] UnknownEngine),
     #[error(transparent)]
@@ -48,22 +48,22 @@ pub(super) enum Problem {
     ShuttingDown,
 }
 
-impl Problem {
+impl BlockErrorKind {
     /// Whether the same template and data may succeed later.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Write(_) | Self::Worker(_) | Self::ShuttingDown)
     }
 }
 
-impl From<WorkAborted> for Problem {
+impl From<WorkAborted> for BlockErrorKind {
     fn from(_: WorkAborted) -> Self {
         Self::ShuttingDown
     }
 }
 
-impl From<Failure> for StartFailure {
-    fn from(failure: Failure) -> Self {
+impl From<BlockError> for StartFailure {
+    fn from(failure: BlockError) -> Self {
         let message = failure.to_string();
-        if failure.problem.is_transient() { Self::recoverable(message) } else { Self::fatal(message) }
+        if failure.kind.is_transient() { Self::recoverable(message) } else { Self::fatal(message) }
     }
 }

@@ -10,62 +10,66 @@ use std::time::Duration;
 
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_template::worker::{self, MAX_RESPONSE_BYTES, PROGRAM_NAME};
-use nomadd_template::{Inputs, Rendered, Request};
+use nomadd_template::{Inputs, RenderResult, Request};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::Problem;
+use super::error::BlockErrorKind;
 
-const FAST_LANE_TIME: Duration = Duration::from_millis(250);
+const SLOW_PASS_THRESHOLD: Duration = Duration::from_millis(250);
 /// The worker limits its own CPU time. This catches one that is stopped or starved.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-static FAST_LANE: Semaphore = Semaphore::const_new(2);
-static SLOW_LANE: Semaphore = Semaphore::const_new(2);
-static IDLE: Mutex<Idle> = Mutex::new(Idle { workers: Vec::new(), has_reaper: false });
+static FAST_PASS_PERMITS: Semaphore = Semaphore::const_new(2);
+static SLOW_PASS_PERMITS: Semaphore = Semaphore::const_new(2);
+static IDLE_WORKERS: Mutex<IdleWorkers> = Mutex::new(IdleWorkers { workers: Vec::new(), has_reaper: false });
 
-struct Idle {
+struct IdleWorkers {
     workers: Vec<(Child, Instant)>,
     has_reaper: bool,
 }
 
-fn idle() -> MutexGuard<'static, Idle> {
-    IDLE.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_idle_workers() -> MutexGuard<'static, IdleWorkers> {
+    IDLE_WORKERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) async fn render(runtime: &Runtime, request: &Request, inputs: Inputs) -> Result<Rendered, Problem> {
+pub(super) async fn render(
+    runtime: &Runtime,
+    request: &Request,
+    inputs: Inputs,
+) -> Result<RenderResult, BlockErrorKind> {
     if request.engine.is_plain_text(&request.text, &request.left_delim) {
-        return Ok(Rendered::plain(&request.text));
+        return Ok(RenderResult::from_plain_text(&request.text));
     }
     if !worker::is_available() {
         let request = request.clone();
         return Ok(runtime.pool.run(move || nomadd_template::render(request, inputs, None)).await?);
     }
-    let fast_lane = FAST_LANE.acquire().await;
-    let frame = worker::encode_request(request, &inputs).map_err(Problem::Worker)?;
-    let mut pass = Box::pin(exchange(runtime, &frame));
-    if let Ok(result) = timeout(FAST_LANE_TIME, &mut pass).await {
-        return result.map_err(Problem::Worker);
+    let fast_permit = FAST_PASS_PERMITS.acquire().await;
+    let frame = worker::encode_request(request, &inputs).map_err(BlockErrorKind::Worker)?;
+    let mut pass = Box::pin(run_pass(runtime, &frame));
+    if let Ok(result) = timeout(SLOW_PASS_THRESHOLD, &mut pass).await {
+        return result.map_err(BlockErrorKind::Worker);
     }
-    let slow_lane = SLOW_LANE.try_acquire();
-    if slow_lane.is_err() {
+    let slow_permit = SLOW_PASS_PERMITS.try_acquire();
+    if slow_permit.is_err() {
         // This kills the worker. The pass restarts once it has a permit.
-        pass = Box::pin(exchange(runtime, &frame));
+        pass = Box::pin(run_pass(runtime, &frame));
     }
-    drop(fast_lane);
-    let _slow_lane = match slow_lane {
+    drop(fast_permit);
+    let _slow_permit = match slow_permit {
         Ok(permit) => Some(permit),
-        Err(_) => SLOW_LANE.acquire().await.ok(),
+        Err(_) => SLOW_PASS_PERMITS.acquire().await.ok(),
     };
-    timeout(ANSWER_TIMEOUT, pass).await.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(Problem::Worker)
+    timeout(RESPONSE_TIMEOUT, pass).await.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(BlockErrorKind::Worker)
 }
 
 /// Runs one pass in a worker. Cancelling this kills the worker.
-async fn exchange(runtime: &Runtime, frame: &[u8]) -> io::Result<Rendered> {
-    let mut child = take_idle().map_or_else(spawn, Ok)?;
+async fn run_pass(runtime: &Runtime, frame: &[u8]) -> io::Result<RenderResult> {
+    let mut child = take_idle().map_or_else(spawn_worker, Ok)?;
     match send_and_receive(&mut child, frame).await {
         Ok(rendered) => {
             put_idle(runtime, child);
@@ -74,26 +78,26 @@ async fn exchange(runtime: &Runtime, frame: &[u8]) -> io::Result<Rendered> {
         Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe) => {
             let status = child.wait().await?;
             worker::exceeded_limit(status)
-                .map(Rendered::failed)
+                .map(RenderResult::failed)
                 .ok_or_else(|| io::Error::other(format!("it exited with {status}")))
         }
         Err(error) => Err(error),
     }
 }
 
-async fn send_and_receive(child: &mut Child, frame: &[u8]) -> io::Result<Rendered> {
+async fn send_and_receive(child: &mut Child, frame: &[u8]) -> io::Result<RenderResult> {
     let (input, output) = child.stdin.as_mut().zip(child.stdout.as_mut()).ok_or(io::ErrorKind::NotConnected)?;
     input.write_all(frame).await?;
     let length = output.read_u32().await? as usize;
     if length > MAX_RESPONSE_BYTES {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let mut answer = vec![0; length];
-    output.read_exact(&mut answer).await?;
-    worker::decode_response(&answer)
+    let mut response = vec![0; length];
+    output.read_exact(&mut response).await?;
+    worker::decode_response(&response)
 }
 
-fn spawn() -> io::Result<Child> {
+fn spawn_worker() -> io::Result<Child> {
     // The link resolves to the running binary, even after an upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
     command.arg0(PROGRAM_NAME).env_clear().current_dir("/").process_group(0).kill_on_drop(true);
@@ -101,23 +105,23 @@ fn spawn() -> io::Result<Child> {
 }
 
 fn take_idle() -> Option<Child> {
-    let mut idle = idle();
+    let mut idle = lock_idle_workers();
     std::iter::from_fn(|| idle.workers.pop())
         .find_map(|(mut child, _)| matches!(child.try_wait(), Ok(None)).then_some(child))
 }
 
 fn put_idle(runtime: &Runtime, child: Child) {
-    let mut idle = idle();
+    let mut idle = lock_idle_workers();
     idle.workers.push((child, Instant::now()));
     if !std::mem::replace(&mut idle.has_reaper, true) {
-        runtime.tasks.spawn(TaskKind::Background, end_idle_workers());
+        runtime.tasks.spawn(TaskKind::Background, reap_idle_workers());
     }
 }
 
-async fn end_idle_workers() {
+async fn reap_idle_workers() {
     loop {
         sleep(IDLE_TIMEOUT / 4).await;
-        let mut idle = idle();
+        let mut idle = lock_idle_workers();
         idle.workers.retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
         if idle.workers.is_empty() {
             idle.has_reaper = false;

@@ -14,9 +14,9 @@ use nomadd_template::Request;
 use tokio::time::{Instant, sleep_until};
 
 use super::change_mode;
-use super::error::{Failure, Problem};
-use super::instance::{Instance, Scope};
-use crate::access::PERMISSION;
+use super::error::{BlockError, BlockErrorKind};
+use super::instance::{TemplateContext, TemplateInstance};
+use crate::access::DENIAL_PREFIX;
 use crate::context::Context;
 use crate::hooks::files::Sandbox;
 use crate::hooks::task::vault::Session;
@@ -24,7 +24,7 @@ use crate::hooks::{TaskHandle, task_files};
 
 /// How long data may be missing before a task event reports it. It usually arrives at once.
 const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
-const MAX_NAMED_MISSING: usize = 3;
+const MAX_LISTED_MISSING: usize = 3;
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,8 +37,8 @@ enum Phase {
 }
 
 pub(super) struct Watcher {
-    scope: Scope,
-    templates: Vec<Instance>,
+    build_template_context: TemplateContext,
+    templates: Vec<TemplateInstance>,
     phase: Phase,
     /// The templates whose file has changed and whose `change_mode` has not been applied. It is persisted across agent
     /// restarts.
@@ -52,17 +52,21 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub async fn new(task: &TaskHandle, context: &Context, vault: Option<Session>) -> Result<Self, Failure> {
-        let scope = scope(task, context, vault);
+    pub async fn new(task: &TaskHandle, context: &Context, vault: Option<Session>) -> Result<Self, BlockError> {
+        let template_context = build_template_context(task, context, vault);
         let mut templates = Vec::new();
         for block in task.definition().templates {
             let destination = block.dest_path.clone();
-            templates.push(Instance::new(block, &scope).await.map_err(|problem| Failure { destination, problem })?);
+            templates.push(
+                TemplateInstance::new(block, &template_context)
+                    .await
+                    .map_err(|kind| BlockError { destination, kind })?,
+            );
         }
         let saved: BTreeSet<usize> = task.load_state().await.ok().flatten().unwrap_or_default();
         Ok(Self {
             pending_changes: saved.into_iter().filter(|index| *index < templates.len()).collect(),
-            scope,
+            build_template_context: template_context,
             templates,
             phase: Phase::FirstRender,
             change_mode_at: None,
@@ -74,8 +78,8 @@ impl Watcher {
     }
 
     /// Brings the files up to date for a new process. Only the first render, and `render_templates`, wait for data.
-    pub async fn prepare_start(&mut self) -> Result<(), Failure> {
-        if self.scope.task.definition().restart_policy.is_some_and(|policy| policy.render_templates) {
+    pub async fn prepare_start(&mut self) -> Result<(), BlockError> {
+        if self.build_template_context.task.definition().restart_policy.is_some_and(|policy| policy.render_templates) {
             self.phase = Phase::FirstRender;
         }
         if self.phase == Phase::FirstRender {
@@ -88,15 +92,15 @@ impl Watcher {
         Ok(())
     }
 
-    async fn first_render(&mut self) -> Result<(), Failure> {
-        self.templates.iter_mut().for_each(Instance::reset);
+    async fn first_render(&mut self) -> Result<(), BlockError> {
+        self.templates.iter_mut().for_each(TemplateInstance::reset);
         loop {
-            for template in self.templates.iter_mut().filter(|template| template.due.is_some()) {
-                let result = template.refresh(&self.scope).await;
-                result.map_err(|problem| Failure { destination: template.block.dest_path.clone(), problem })?;
+            for template in self.templates.iter_mut().filter(|template| template.render_at.is_some()) {
+                let result = template.refresh(&self.build_template_context).await;
+                result.map_err(|kind| BlockError { destination: template.block.dest_path.clone(), kind })?;
             }
             self.update_missing();
-            if self.templates.iter().all(Instance::is_written) {
+            if self.templates.iter().all(TemplateInstance::is_written) {
                 self.publish_environment();
                 self.phase = Phase::Rendered;
                 return Ok(());
@@ -109,8 +113,8 @@ impl Watcher {
     pub async fn adopt(&mut self) {
         self.phase = Phase::Watching;
         for index in 0..self.templates.len() {
-            if let Err(problem) = self.templates[index].adopt(&self.scope).await {
-                self.report(index, problem).await;
+            if let Err(kind) = self.templates[index].adopt(&self.build_template_context).await {
+                self.report_error(index, kind).await;
             }
         }
         self.publish_environment();
@@ -124,22 +128,22 @@ impl Watcher {
                 self.templates.iter().map(|template| &template.block).filter(|block| block.change_mode == "script");
             let scripts =
                 blocks.filter_map(|block| block.change_script.as_ref()).filter(|script| script.run_on_first_render);
-            change_mode::run_scripts(&self.scope.task, scripts.collect()).await;
+            change_mode::run_scripts(&self.build_template_context.task, scripts.collect()).await;
         }
         loop {
             self.wait().await;
             let now = Instant::now();
-            let changed = self.refresh(|due| due <= now).await;
-            let before = self.pending_changes.len();
+            let changed = self.refresh(|render_at| render_at <= now).await;
+            let previous_count = self.pending_changes.len();
             self.pending_changes
                 .extend(changed.into_iter().filter(|index| self.templates[*index].block.change_mode != "noop"));
-            if self.pending_changes.len() > before {
+            if self.pending_changes.len() > previous_count {
                 self.schedule_change_mode();
                 self.save_pending_changes(self.pending_changes.clone()).await;
             }
-            if self.change_mode_at.is_some_and(|at| at <= Instant::now()) {
+            if self.change_mode_at.is_some_and(|deadline| deadline <= Instant::now()) {
                 let blocks: Vec<_> = self.pending_changes.iter().map(|index| &self.templates[*index].block).collect();
-                change_mode::apply(&self.scope.task, &blocks).await;
+                change_mode::apply(&self.build_template_context.task, &blocks).await;
                 self.clear_pending_changes().await;
             }
         }
@@ -149,15 +153,15 @@ impl Watcher {
     async fn refresh(&mut self, is_due: impl Fn(Instant) -> bool) -> Vec<usize> {
         let mut changed = Vec::new();
         for index in 0..self.templates.len() {
-            if !self.templates[index].due.is_some_and(&is_due) {
+            if !self.templates[index].render_at.is_some_and(&is_due) {
                 continue;
             }
-            match self.templates[index].refresh(&self.scope).await {
+            match self.templates[index].refresh(&self.build_template_context).await {
                 Ok(has_changed) => {
                     self.failures.remove(&index);
                     changed.extend(has_changed.then_some(index));
                 }
-                Err(problem) => self.report(index, problem).await,
+                Err(kind) => self.report_error(index, kind).await,
             }
         }
         self.publish_environment();
@@ -167,30 +171,30 @@ impl Watcher {
 
     /// Waits for a change of data or for the next timer, and handles the timers that need no render.
     async fn wait(&mut self) {
-        let polls = self.templates.iter().any(Instance::reads_files).then_some(self.poll_files_at);
-        let timers = self.templates.iter().map(|template| template.due).chain([
+        let poll_at = self.templates.iter().any(TemplateInstance::reads_files).then_some(self.poll_files_at);
+        let timers = self.templates.iter().map(|template| template.render_at).chain([
             self.change_mode_at,
             self.report_missing_at,
-            polls,
+            poll_at,
         ]);
         let next = timers.flatten().min();
         if next.is_none_or(|next| next > Instant::now()) {
             tokio::select! {
-                index = any_change(&mut self.templates) => {
+                index = wait_for_change(&mut self.templates) => {
                     let now = self.collect_changes();
-                    self.templates[index].note_change(now);
+                    self.templates[index].record_change(now);
                 }
                 () = sleep_until_some(next) => {}
             }
         }
         let now = Instant::now();
-        if self.report_missing_at.take_if(|at| *at <= now).is_some() {
-            self.scope.task.emit(TaskEventKind::Template, describe_missing(&self.missing)).await;
+        if self.report_missing_at.take_if(|deadline| *deadline <= now).is_some() {
+            self.build_template_context.task.emit(TaskEventKind::Template, describe_missing(&self.missing)).await;
         }
-        if polls.is_some_and(|at| at <= now) {
+        if poll_at.is_some_and(|deadline| deadline <= now) {
             self.poll_files_at = now + FILE_POLL_INTERVAL;
             for template in &mut self.templates {
-                template.poll_files(&self.scope).await;
+                template.poll_files(&self.build_template_context).await;
             }
         }
     }
@@ -211,23 +215,26 @@ impl Watcher {
         }
     }
 
-    async fn report(&mut self, index: usize, problem: Problem) {
-        let message = Failure { destination: self.templates[index].block.dest_path.clone(), problem }.to_string();
+    async fn report_error(&mut self, index: usize, kind: BlockErrorKind) {
+        let message = BlockError { destination: self.templates[index].block.dest_path.clone(), kind }.to_string();
         if self.failures.insert(index, message.clone()).as_ref() != Some(&message) {
-            self.scope.task.emit(TaskEventKind::Template, format!("{message}; the file keeps its content")).await;
+            self.build_template_context
+                .task
+                .emit(TaskEventKind::Template, format!("{message}; the file keeps its content"))
+                .await;
         }
     }
 
     /// A later template wins over an earlier one.
     fn publish_environment(&self) {
-        self.scope
+        self.build_template_context
             .task
             .set_environment(self.templates.iter().flat_map(|template| template.variables.clone()).collect());
     }
 
     fn schedule_change_mode(&mut self) {
         let splay = self.pending_changes.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
-        let seeds = &self.scope.task.alloc().runtime().seeds;
+        let seeds = &self.build_template_context.task.alloc().runtime().seeds;
         self.change_mode_at = self.change_mode_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
     }
 
@@ -241,40 +248,40 @@ impl Watcher {
     }
 
     async fn save_pending_changes(&self, indexes: BTreeSet<usize>) {
-        if let Err(error) = self.scope.task.save_state(indexes).await {
-            tracing::warn!(%error, task = %self.scope.task.name(), "cannot record which templates have changed");
+        if let Err(error) = self.build_template_context.task.save_state(indexes).await {
+            tracing::warn!(%error, task = %self.build_template_context.task.name(), "cannot record which templates have changed");
         }
     }
 }
 
-fn scope(task: &TaskHandle, context: &Context, vault: Option<Session>) -> Scope {
+fn build_template_context(task: &TaskHandle, context: &Context, vault: Option<Session>) -> TemplateContext {
     let (alloc, settings) = (task.alloc(), &context.config.template);
     // What the templates themselves have set is left out, so that an output does not depend on an earlier one.
     task.set_environment(BTreeMap::new());
     let environment = task.environment();
-    let request = Request {
+    let base_request = Request {
         function_denylist: settings.function_denylist.clone(),
         env: Redacted(environment.references().clone().into_iter().chain(environment.variables().clone()).collect()),
         namespace: alloc.assigned().allocation.namespace.to_string(),
-        region: environment.look_up("node.region").unwrap_or_default().to_owned(),
+        region: environment.lookup("node.region").unwrap_or_default().to_owned(),
         node: alloc.node().id.to_string(),
         has_vault: vault.is_some(),
         has_consul: context.consul.is_some(),
         ..Request::default()
     };
-    Scope {
+    TemplateContext {
         task: task.clone(),
         catalog: context.catalog.clone(),
         vault,
         settings: settings.clone(),
-        sandbox: Sandbox { reads_anywhere: settings.disable_file_sandbox, ..task_files::allocation_sandbox(task) },
-        paths: task_files::host_environment(task),
-        request,
+        sandbox: Sandbox { unconfined_reads: settings.disable_file_sandbox, ..task_files::allocation_sandbox(task) },
+        host_environment: task_files::host_environment(task),
+        base_request,
     }
 }
 
 /// The index of a template whose data has changed.
-async fn any_change(templates: &mut [Instance]) -> usize {
+async fn wait_for_change(templates: &mut [TemplateInstance]) -> usize {
     let mut changes = FuturesUnordered::new();
     for (index, template) in templates.iter_mut().enumerate() {
         for change in template.changes() {
@@ -299,12 +306,12 @@ async fn sleep_until_some(deadline: Option<Instant>) {
 
 fn describe_missing(missing: &BTreeSet<String>) -> String {
     // A permission denial explains the other entries, so it must be listed and not just counted.
-    let mut named: Vec<&str> = missing.iter().map(String::as_str).collect();
-    named.sort_by_key(|name| !name.starts_with(PERMISSION));
-    named.truncate(MAX_NAMED_MISSING);
-    let named = named.join(", ");
-    match missing.len().saturating_sub(MAX_NAMED_MISSING) {
-        0 => format!("Missing: {named}"),
-        more => format!("Missing: {named}, and {more} more"),
+    let mut listed: Vec<&str> = missing.iter().map(String::as_str).collect();
+    listed.sort_by_key(|name| !name.starts_with(DENIAL_PREFIX));
+    listed.truncate(MAX_LISTED_MISSING);
+    let listed = listed.join(", ");
+    match missing.len().saturating_sub(MAX_LISTED_MISSING) {
+        0 => format!("Missing: {listed}"),
+        omitted => format!("Missing: {listed}, and {omitted} more"),
     }
 }

@@ -12,23 +12,23 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::hooks::retry::Retry;
-use crate::hooks::{Background, TaskHandle, task_files};
+use crate::hooks::retry::HookRetry;
+use crate::hooks::{BackgroundTask, TaskHandle, task_files};
 use crate::services::spec::sha256_hex;
-use crate::vault::{Due, Lease, Vault, VaultError};
+use crate::vault::{Lease, LeaseAction, Vault, VaultError};
 
-type Slot = Option<Arc<str>>;
+type LatestResponse = Option<Arc<str>>;
 
 /// The background task that keeps a secret current. It is cancelled when the last reader is dropped.
-pub(super) struct Follower {
-    receiver: watch::Receiver<Slot>,
-    _work: Background,
+pub(super) struct RenewerHandle {
+    receiver: watch::Receiver<LatestResponse>,
+    _task: BackgroundTask,
 }
 
 /// A reader of one secret.
 pub(in crate::hooks::task) struct SecretWatch {
-    receiver: watch::Receiver<Slot>,
-    _follower: Arc<Follower>,
+    receiver: watch::Receiver<LatestResponse>,
+    _renewer: Arc<RenewerHandle>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,10 +44,10 @@ struct Renewer {
     vault: Vault,
     token: watch::Receiver<Redacted<String>>,
     query: SecretQuery,
-    sender: watch::Sender<Slot>,
+    sender: watch::Sender<LatestResponse>,
 }
 
-impl Follower {
+impl RenewerHandle {
     pub fn spawn(
         task: &TaskHandle,
         vault: Vault,
@@ -55,18 +55,18 @@ impl Follower {
         query: SecretQuery,
     ) -> Arc<Self> {
         let (sender, receiver) = watch::channel(None);
-        let work = Renewer { task: task.clone(), vault, token, query, sender };
-        Arc::new(Self { receiver, _work: task.alloc().spawn(work.run()) })
+        let renewer = Renewer { task: task.clone(), vault, token, query, sender };
+        Arc::new(Self { receiver, _task: task.alloc().spawn(renewer.run()) })
     }
 }
 
 impl SecretWatch {
-    pub(super) fn new(follower: Arc<Follower>) -> Self {
-        Self { receiver: follower.receiver.clone(), _follower: follower }
+    pub(super) fn new(renewer: Arc<RenewerHandle>) -> Self {
+        Self { receiver: renewer.receiver.clone(), _renewer: renewer }
     }
 
     /// Vault's response in JSON, once there is one. Marks it as seen by [`Self::changed`].
-    pub fn latest(&mut self) -> Slot {
+    pub fn latest(&mut self) -> LatestResponse {
         self.receiver.borrow_and_update().clone()
     }
 
@@ -88,7 +88,7 @@ impl Secret {
         self.response["auth"]["client_token"].as_str()
     }
 
-    fn ends_with_token(&self) -> bool {
+    fn expires_with_token(&self) -> bool {
         self.lease_id().is_some() || self.child_token().is_some()
     }
 
@@ -103,9 +103,9 @@ impl Renewer {
         if self.token.wait_for(|token| !token.is_empty()).await.is_err() {
             return;
         }
-        let saved: Option<Secret> = task_files::load_private(&self.task, &self.private_name()).await;
+        let saved: Option<Secret> = task_files::load_private(&self.task, &self.private_file_name()).await;
         let now = self.task.alloc().runtime().clock.now();
-        let mut secret = match saved.filter(|secret| !secret.lease.has_ended(now)) {
+        let mut secret = match saved.filter(|secret| !secret.lease.is_expired(now)) {
             Some(secret) => secret,
             None => self.fetch().await,
         };
@@ -122,17 +122,17 @@ impl Renewer {
 
     /// Fetches the secret. A rejection is retried like an outage: the secret or the policy may be written later.
     async fn fetch(&self) -> Secret {
-        let mut retry = Retry::new();
+        let mut retry = HookRetry::new();
         loop {
             let (token, now) = (self.token.borrow().clone(), self.task.alloc().runtime().clock.now());
             match self.vault.query(&token, &self.query).await {
                 Ok(response) => {
-                    let lease = Lease::of_secret(&response, now, self.vault.config.default_lease);
+                    let lease = Lease::for_secret(&response, now, self.vault.config.default_lease);
                     let secret = Secret { response, lease, token };
                     self.save(&secret).await;
                     return secret;
                 }
-                Err(error) => retry.pause(&self.task, format!("Template: {}: {error}", self.query)).await,
+                Err(error) => retry.back_off(&self.task, format!("Template: {}: {error}", self.query)).await,
             }
         }
     }
@@ -141,25 +141,25 @@ impl Renewer {
     async fn renew_while_possible(&self, secret: &mut Secret) {
         let (clock, mut token) = (&self.task.alloc().runtime().clock, self.token.clone());
         loop {
-            let due = secret.lease.due();
-            let (Due::Renew(time) | Due::Replace(time)) = due else { return pending().await };
-            let is_orphaned =
-                async { token.wait_for(|token| secret.ends_with_token() && *token != secret.token).await.is_ok() };
+            let due = secret.lease.next_action();
+            let (LeaseAction::Renew(due_at) | LeaseAction::Replace(due_at)) = due else { return pending().await };
+            let token_replaced =
+                async { token.wait_for(|token| secret.expires_with_token() && *token != secret.token).await.is_ok() };
             tokio::select! {
-                true = is_orphaned => return,
-                () = tokio::time::sleep(time.since(clock.now()).to_std()) => {}
+                true = token_replaced => return,
+                () = tokio::time::sleep(due_at.since(clock.now()).to_std()) => {}
             }
-            if matches!(due, Due::Replace(_)) {
+            if matches!(due, LeaseAction::Replace(_)) {
                 return;
             }
-            let mut retry = Retry::new();
+            let mut retry = HookRetry::new();
             secret.lease = loop {
                 let now = clock.now();
                 match self.renew(secret).await {
                     Ok(seconds) => break secret.lease.renewed(seconds, now),
-                    Err(error) if error.is_outage() && !secret.lease.has_ended(now) => {
+                    Err(error) if error.is_outage() && !secret.lease.is_expired(now) => {
                         let reason = format!("Template: cannot renew the lease of {}: {error}", self.query);
-                        retry.pause(&self.task, reason).await;
+                        retry.back_off(&self.task, reason).await;
                     }
                     Err(_) => return,
                 }
@@ -181,12 +181,12 @@ impl Renewer {
     }
 
     async fn save(&self, secret: &Secret) {
-        if secret.ends_with_token() || self.query.operation == SecretOperation::Write {
-            task_files::save_private(&self.task, &self.private_name(), secret).await;
+        if secret.expires_with_token() || self.query.operation == SecretOperation::Write {
+            task_files::save_private(&self.task, &self.private_file_name(), secret).await;
         }
     }
 
-    fn private_name(&self) -> String {
+    fn private_file_name(&self) -> String {
         format!("vault-secret-{}", sha256_hex(&format!("{}{:?}", self.query, self.query.data.0)))
     }
 }

@@ -8,7 +8,7 @@ use nomadd_model::{Redacted, Vault as Block};
 use nomadd_template::SecretQuery;
 use tokio::sync::watch;
 
-use super::secrets::{Follower, SecretWatch};
+use super::secrets::{RenewerHandle, SecretWatch};
 use crate::hooks::TaskHandle;
 use crate::vault::Vault;
 
@@ -19,20 +19,20 @@ pub(in crate::hooks::task) struct Session(Arc<Inner>);
 struct Inner {
     vault: Vault,
     token: watch::Sender<Redacted<String>>,
-    followers: Mutex<BTreeMap<SecretQuery, Weak<Follower>>>,
+    renewers: Mutex<BTreeMap<SecretQuery, Weak<RenewerHandle>>>,
 }
 
 /// The name of the cluster that a block uses.
-pub(super) fn cluster(block: &Block) -> &str {
+pub(super) fn cluster_name(block: &Block) -> &str {
     if block.cluster.is_empty() { "default" } else { &block.cluster }
 }
 
 impl Session {
     /// `None` if the node has no such cluster. `job_namespace` is the job's `vault_namespace`.
     pub fn new(vaults: &[Vault], block: &Block, job_namespace: &str) -> Option<Self> {
-        let vault = vaults.iter().find(|vault| vault.config.name == cluster(block))?;
+        let vault = vaults.iter().find(|vault| vault.config.name == cluster_name(block))?;
         let vault = vault.in_namespace(job_namespace).in_namespace(&block.namespace);
-        Some(Self(Arc::new(Inner { vault, token: watch::Sender::default(), followers: Mutex::default() })))
+        Some(Self(Arc::new(Inner { vault, token: watch::Sender::default(), renewers: Mutex::default() })))
     }
 
     pub fn vault(&self) -> &Vault {
@@ -50,13 +50,13 @@ impl Session {
 
     /// Keeps a secret current for as long as a reader of it exists.
     pub fn watch(&self, task: &TaskHandle, query: &SecretQuery) -> SecretWatch {
-        let mut followers = self.0.followers.lock().unwrap_or_else(PoisonError::into_inner);
-        let follower = followers.get(query).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let follower = Follower::spawn(task, self.0.vault.clone(), self.0.token.subscribe(), query.clone());
-            followers.retain(|_, follower| follower.strong_count() > 0);
-            followers.insert(query.clone(), Arc::downgrade(&follower));
-            follower
+        let mut renewers = self.0.renewers.lock().unwrap_or_else(PoisonError::into_inner);
+        let renewer = renewers.get(query).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let renewer = RenewerHandle::spawn(task, self.0.vault.clone(), self.0.token.subscribe(), query.clone());
+            renewers.retain(|_, renewer| renewer.strong_count() > 0);
+            renewers.insert(query.clone(), Arc::downgrade(&renewer));
+            renewer
         });
-        SecretWatch::new(follower)
+        SecretWatch::new(renewer)
     }
 }

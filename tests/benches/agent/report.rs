@@ -1,0 +1,53 @@
+//! Rows of the benchmark report: name, samples and goal.
+
+use serde_json::json;
+
+/// Whether a lower or a higher value is better.
+#[derive(Clone, Copy)]
+pub enum Better {
+    Lower,
+    Higher,
+}
+
+/// Prints one line; the value is the median of the samples.
+pub fn print_row(name: &str, unit: &str, better: Better, samples: &[f64], goal: f64, load: &str) {
+    print_json_line(name, unit, better, samples, percentile(samples, 0.5), goal, load);
+}
+
+/// Prints the median against its goal, and the 99th percentile against four times the median.
+pub fn print_latency_rows(name: &str, samples: &[f64], goal: f64, load: &str) {
+    let median = percentile(samples, 0.5);
+    print_json_line(&format!("{name}, p50"), "ms", Better::Lower, samples, median, goal, load);
+    print_json_line(
+        &format!("{name}, p99"),
+        "ms",
+        Better::Lower,
+        samples,
+        percentile(samples, 0.99),
+        4.0 * median,
+        load,
+    );
+}
+
+fn print_json_line(name: &str, unit: &str, better: Better, samples: &[f64], value: f64, goal: f64, load: &str) {
+    let round = |value: f64| (value * 1000.0).round() / 1000.0;
+    let samples: Vec<f64> = samples.iter().copied().map(round).collect();
+    let better = match better {
+        Better::Lower => "lower",
+        Better::Higher => "higher",
+    };
+    let command = "cargo bench -p nomadd-tests";
+    let line = json!({
+        "name": name, "unit": unit, "better": better, "samples": samples, "value": round(value), "goal": round(goal),
+        "command": command, "load": load,
+    });
+    println!("{line}");
+}
+
+/// The sample at the given quantile.
+pub fn percentile(samples: &[f64], quantile: f64) -> f64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let rank = (sorted.len() as f64 * quantile).ceil() as usize;
+    sorted.get(rank.max(1) - 1).copied().unwrap_or(f64::NAN)
+}
