@@ -120,26 +120,20 @@ impl Client {
             vaults,
             consul,
         }));
-        let tasks = stored.iter().flat_map(|stored| {
-            let tasks = context.store.tasks_with_executors(stored.id()).into_iter();
-            tasks.map(|task| TaskHandleId::new(stored.id().to_string(), task))
-        });
-        let tasks: Vec<TaskHandleId> = tasks.collect();
+        let task_ids = stored.iter().flat_map(|allocation| { let tasks = context.store.tasks_with_executors(allocation.id()).into_iter(); tasks.map(|task| TaskHandleId::new(allocation.id().to_string(), task)) }); let task_ids: Vec<TaskHandleId> = task_ids.collect();
         let sweep_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
         // interrupts it, the next agent finishes it.
         let sweep = move || {
-            sweep_context.drivers.remove_orphans(&tasks, |allocation| {
+            sweep_context.drivers.remove_orphans(&task_ids, |allocation| {
                 belongs_to_other_agent(&sweep_context.config.alloc_dir, allocation)
             });
         };
         drop(context.import_pool.run(sweep).await);
         let contact = Contact::resume(context.store.contact()?);
         let inner = Arc::new(Inner::new(context, contact, lock));
-        let stored_ids: BTreeSet<String> = stored.iter().map(|stored| stored.id().to_string()).collect();
-        for stored in stored {
-            inner.restore(stored).await;
-        }
+        let stored_ids: BTreeSet<String> = stored.iter().map(|allocation| allocation.id().to_string()).collect();
+        for allocation in stored { inner.restore(allocation).await; }
         inner.context.supervisor.remove_orphans(&inner.context.identity.id.to_string(), &stored_ids).await;
         let tasks = &inner.context.runtime.tasks;
         // List the networks before new ones exist, and tear them down in the background, because plugins can hang.

@@ -140,7 +140,7 @@ fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duratio
             (percent(current.cpu_total_ns), percent(current.cpu_user_ns), percent(current.cpu_system_ns))
         }
     };
-    let to_strings = |to_strings: &[&str]| to_strings.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    let to_strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let memory = if current.measured_controllers.contains(&Controller::Memory) {
         to_strings(&["RSS", "Cache", "Swap", "Usage", "Max Usage", "Kernel Usage"])
     } else {

@@ -278,8 +278,7 @@ impl Store {
 
     /// The boot ID is written last, so that an interrupted agent detects the reboot again.
     fn persist_boot_id(&self, boot_id: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
-        for stored in stored {
-            if let StoredAllocation::Intact(assigned, progress) = stored {
+        for allocation in stored { if let StoredAllocation::Intact(assigned, progress) = allocation {
                 self.put_progress(assigned.allocation.id, progress)?;
             }
         }

@@ -97,11 +97,7 @@ impl UpdateQueue {
         let mut deadline = None;
         loop {
             let changed = self.changed.notified();
-            let (queued, urgent) = {
-                let queued = self.lock();
-                (!queued.order.is_empty(), queued.urgent)
-            };
-            if queued && !urgent && deadline.is_none() {
+            let (has_updates, urgent) = { let state = self.lock(); (!state.order.is_empty(), state.urgent) }; if has_updates && !urgent && deadline.is_none() {
                 deadline = Some(tokio::time::Instant::now() + BATCH_DELAY);
             }
             let is_due = deadline.is_some_and(|flush_at| flush_at <= tokio::time::Instant::now());

@@ -1,4 +1,4 @@
-//! The remembered network device of the default route, which `fingerprint::network` chooses.
+//! Remembers the network interface of the default route, as chosen by `fingerprint::network`.
 
 use std::sync::Mutex;
 

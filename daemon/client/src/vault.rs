@@ -56,7 +56,7 @@ pub struct Vault {
 pub(crate) enum VaultError {
     #[error(transparent)]
     Http(#[from] HttpError),
-    #[error("Vault answered {0}: {1}")]
+    #[error("Vault returned {0}: {1}")]
     Status(u16, String),
     #[error("no secret exists at {0}")]
     NoSecret(String),

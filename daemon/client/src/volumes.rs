@@ -57,12 +57,12 @@ impl Client {
 impl Inner {
     /// Offers each pending volume once it is available, unless the configuration was reloaded since `generation`.
     pub(crate) fn offer_pending_volumes(self: &Arc<Self>, pending: Vec<PendingVolume>, generation: u64) {
-        for pending in pending {
+        for pending_volume in pending {
             let inner = Arc::clone(self);
             self.context.runtime.tasks.spawn(TaskKind::Background, async move {
                 let mut reloads = inner.volume_reloads.subscribe();
                 let volume = tokio::select! {
-                    volume = pending.wait_available() => volume,
+                    volume = pending_volume.wait_available() => volume,
                     () = async { drop(reloads.wait_for(|count| *count != generation).await) } => None,
                 };
                 let Some(volume) = volume else { return };

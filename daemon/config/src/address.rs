@@ -75,8 +75,7 @@ impl Interfaces {
             let is_usable = is_bound_family && (is_private(*address) || is_public(*address));
             interface.up && !interface.loopback && is_external && is_usable
         });
-        usable.sort_by_key(|usable| (!is_private(usable.address), usable.rank()));
-        usable.first().map(|usable| usable.address)
+        usable.sort_by_key(|item| (!is_private(item.address), item.rank())); usable.first().map(|item| item.address)
     }
 }
 
@@ -146,35 +145,35 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
         };
         let all_addresses = || interfaces.all_addresses();
         let ranked_addresses = |keep: &dyn Fn(&InterfaceAddress<'_>) -> bool| {
-            let mut addresses: Vec<_> = all_addresses().into_iter().filter(|selected| keep(selected)).collect();
+            let mut addresses: Vec<_> = all_addresses().into_iter().filter(|item| keep(item)).collect();
             addresses.sort_by_key(InterfaceAddress::rank);
-            addresses.into_iter().map(|selected| selected.address.to_string()).collect::<Vec<_>>()
+            addresses.into_iter().map(|item| item.address.to_string()).collect::<Vec<_>>()
         };
         match name.as_str() {
             "GetAllInterfaces" => selected = Some(all_addresses()),
             "GetDefaultInterfaces" => {
                 selected =
-                    Some(all_addresses().into_iter().filter(|selected| selected.interface.default_route).collect())
+                    Some(all_addresses().into_iter().filter(|item| item.interface.default_route).collect())
             }
             "GetPrivateInterfaces" => {
-                selected = Some(all_addresses().into_iter().filter(|selected| is_private(selected.address)).collect())
+                selected = Some(all_addresses().into_iter().filter(|item| is_private(item.address)).collect())
             }
             "GetPublicInterfaces" => {
-                selected = Some(all_addresses().into_iter().filter(|selected| is_public(selected.address)).collect())
+                selected = Some(all_addresses().into_iter().filter(|item| is_public(item.address)).collect())
             }
             "GetPrivateIP" => {
                 output = Some(
-                    ranked_addresses(&|selected| is_private(selected.address) && !selected.interface.loopback)
+                    ranked_addresses(&|item| is_private(item.address) && !item.interface.loopback)
                         .into_iter()
                         .take(1)
                         .collect(),
                 )
             }
-            "GetPrivateIPs" => output = Some(ranked_addresses(&|selected| is_private(selected.address))),
+            "GetPrivateIPs" => output = Some(ranked_addresses(&|item| is_private(item.address))),
             "GetPublicIP" => {
-                output = Some(ranked_addresses(&|selected| is_public(selected.address)).into_iter().take(1).collect())
+                output = Some(ranked_addresses(&|item| is_public(item.address)).into_iter().take(1).collect())
             }
-            "GetPublicIPs" => output = Some(ranked_addresses(&|selected| is_public(selected.address))),
+            "GetPublicIPs" => output = Some(ranked_addresses(&|item| is_public(item.address))),
             "GetInterfaceIP" | "GetInterfaceIPs" => {
                 let interface_name = argument(0)?;
                 if !interfaces.0.iter().any(|interface| interface.name == interface_name) {
@@ -185,11 +184,11 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                     ));
                 }
                 let mut candidates: Vec<_> =
-                    all_addresses().into_iter().filter(|selected| selected.interface.name == interface_name).collect();
+                    all_addresses().into_iter().filter(|item| item.interface.name == interface_name).collect();
                 candidates.sort_by_key(InterfaceAddress::rank);
                 let count = if name == "GetInterfaceIP" { 1 } else { candidates.len() };
                 output =
-                    Some(candidates.into_iter().take(count).map(|selected| selected.address.to_string()).collect());
+                    Some(candidates.into_iter().take(count).map(|item| item.address.to_string()).collect());
             }
             "include" | "exclude" => {
                 let (attribute, value) = (argument(0)?.to_ascii_lowercase(), argument(1)?.to_owned());

@@ -166,7 +166,7 @@ impl Decoder {
     }
     fn check_one_of(&mut self, block: Block<'_>, key: &str, allowed: &[&str]) {
         if let Some(text) =
-            block.text(key).filter(|text| !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(text)))
+            block.text(key).filter(|text| !allowed.iter().any(|value| value.eq_ignore_ascii_case(text)))
         {
             self.error(block.position(key), format!("{key:?} must be one of {}, not {text:?}", allowed.join(", ")));
         }

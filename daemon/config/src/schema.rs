@@ -468,8 +468,8 @@ pub const APPENDED_LISTS: &[&str] = &["start_join", "retry_join", "servers", "en
 pub const REPLACED_BLOCKS: &[&str] = &["config"];
 /// Blocks in which a later file can reset any boolean to `false`.
 pub const RESETTABLE_BLOCKS: &[&str] = &["ui", "vault", "consul", "artifact"];
-/// Booleans that a later file can reset to `false`, because they are pointers in Nomad. All others stay `true` once
-/// set.
+/// Booleans that a later file can reset to `false`, because they are pointers in Nomad's Go config. All others stay
+/// `true` once set.
 pub const RESETTABLE_FLAGS: &[&str] = &[
     "disable_update_check",
     "no_host_uuid",

@@ -27,7 +27,7 @@ pub enum Error {
     /// The block has both `cron` and `crons`.
     #[error("Only cron or crons may be used")]
     BothCronAndCrons,
-    /// `UnknownSpecType` is not `cron`.
+    /// The block's `SpecType` is not `cron`.
     #[error("Unknown periodic specification type {0:?}")]
     UnknownSpecType(String),
     /// The time zone is not in the IANA database.

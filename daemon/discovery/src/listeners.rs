@@ -105,7 +105,7 @@ impl Listeners {
     /// Where a service is served at the moment.
     pub fn address(&self, service: Service) -> Option<SocketAddr> {
         let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
-        bound.iter().find(|bound| bound.service == service).map(|bound| bound.address)
+        bound.iter().find(|listener| listener.service == service).map(|listener| listener.address)
     }
 
     /// Serves DNS for redirected queries on a free port of a local address, and returns the port. `peers` limits the
@@ -119,17 +119,17 @@ impl Listeners {
 
     /// Closes the listeners on these ports until the agent restarts, and returns when the ports are free.
     pub async fn release(&self, ports: &[u16]) {
-        let affected = |bound: &BoundListener| ports.contains(&bound.address.port());
+        let affected = |listener: &BoundListener| ports.contains(&listener.address.port());
         let closing: Vec<Tasks> = {
             let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
-            bound.iter().filter(|bound| affected(bound)).map(|bound| bound.tasks.clone()).collect()
+            bound.iter().filter(|listener| affected(listener)).map(|listener| listener.tasks.clone()).collect()
         };
         // The entries stay until the sockets are closed, so that a second task of the job waits as well.
         for tasks in closing {
             tasks.shutdown().await;
         }
         let mut bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
-        for BoundListener { service, address, .. } in bound.extract_if(.., |bound| affected(bound)) {
+        for BoundListener { service, address, .. } in bound.extract_if(.., |listener| affected(listener)) {
             let key = service.config_key();
             tracing::warn!("{service} is no longer served on {address}: a job uses that port. Move it with {key}");
         }

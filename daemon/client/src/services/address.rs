@@ -58,7 +58,7 @@ impl Addresses {
         let port = self.port(label);
         let invalid = || AddressError::InvalidPort(label.to_owned());
         let port_number = |labelled: Option<i64>| match labelled {
-            Some(port_number) => u16::try_from(port_number).map_err(|_| invalid()),
+            Some(number) => u16::try_from(number).map_err(|_| invalid()),
             None if label.is_empty() => Ok(0),
             None => label.parse().map_err(|_| invalid()),
         };

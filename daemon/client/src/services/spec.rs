@@ -171,7 +171,7 @@ impl Workload<'_> {
 
     fn resolve_checks(&self, service: &Service, instance: &ServiceInstance) -> Result<Vec<CheckSpec>, ServiceError> {
         let mut seen = BTreeMap::<String, usize>::new();
-        let check = |check: &ServiceCheck| {
+        let resolve_check = |check: &ServiceCheck| {
             let name = match self.interpolate(&check.name) {
                 name if name.is_empty() => format!("service: {:?} check", instance.name.as_str()),
                 name => name,
@@ -187,7 +187,7 @@ impl Workload<'_> {
             let id = sha256_hex(&format!("{identity}\n{count}"));
             Ok(self.check_spec(service, check, instance.provider, (id, name), probe))
         };
-        service.checks.iter().map(check).collect()
+        service.checks.iter().map(resolve_check).collect()
     }
 
     fn check_spec(
@@ -198,7 +198,7 @@ impl Workload<'_> {
         (id, name): (String, String),
         probe: Probe,
     ) -> CheckSpec {
-        let count = |count: i64| u32::try_from(count).unwrap_or(0);
+        let count = |value: i64| u32::try_from(value).unwrap_or(0);
         let has_thresholds = provider == Provider::Consul && !matches!(probe, Probe::Script { .. });
         let thresholds = Thresholds {
             passing: count(check.success_before_passing),

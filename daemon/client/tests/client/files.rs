@@ -605,6 +605,6 @@ async fn a_failed_removal_is_retried() {
     wait_until("the removal attempt", || !locations[2].exists()).await;
     assert!(!locations[0].exists(), "a successor would mistake the remainder for the complete data");
     ioctl_setflags(&immutable_file, flags).unwrap();
-    wait_until("the files to be removed", || !locations.iter().any(|location| location.exists())).await;
+    wait_until("the files to be removed", || !locations.iter().any(|alloc_path| alloc_path.exists())).await;
     agent.crash().await;
 }

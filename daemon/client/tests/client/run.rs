@@ -152,21 +152,19 @@ async fn missing_binary_or_user_fails_the_task_and_is_named() {
 async fn lifecycle_tasks_run_around_the_main_task() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
-    let hook = |name: &str, hook: &str, sidecar| {
+    let lifecycle_task = |name: &str, hook: &str, sidecar| {
         let wait = if sidecar { "; exec sleep 1000" } else { "" };
         let mut task = script_task(name, &format!("echo {name} >> $NOMAD_ALLOC_DIR/order{wait}"));
         task.lifecycle = Some(TaskLifecycle { hook: hook.to_owned(), sidecar });
         task
     };
     let tasks = vec![
-        hook("init", "prestart", false),
-        hook("side", "prestart", true),
+        lifecycle_task("init", "prestart", false), lifecycle_task("side", "prestart", true),
         script_task(
             "main",
             "echo main >> $NOMAD_ALLOC_DIR/order; until grep -q after $NOMAD_ALLOC_DIR/order; do sleep 0.01; done",
         ),
-        hook("after", "poststart", false),
-        hook("cleanup", "poststop", false),
+        lifecycle_task("after", "poststart", false), lifecycle_task("cleanup", "poststop", false),
     ];
     let id = server.assign(allocation(JobType::Batch, tasks));
     let update = server.wait_status(id, ClientStatus::Complete).await;

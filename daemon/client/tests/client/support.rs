@@ -230,7 +230,7 @@ impl Service for FakeServer {
         let response = match method {
             Method::NodeRegister => {
                 decode::<NodeRegisterRequest>(request)?;
-                // Real servers do this when the node appears to have moved.
+                // Real servers reject the registration too, when the node appears to have moved to another agent.
                 if state.has_control_stream() {
                     return Err(RpcError::Refused("another agent is the node".to_owned()));
                 }

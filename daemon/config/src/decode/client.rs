@@ -211,7 +211,7 @@ impl Decoder {
     }
 }
 
-/// Returns whether `text` is a subnet of the given family with an address for more than the bridge itself.
+/// Returns whether `text` is a subnet of the given family that has at least one address besides the bridge's.
 fn is_subnet(text: &str, ipv4: bool) -> bool {
     let Some((address, length)) = text.split_once('/') else { return false };
     match (address.parse::<IpAddr>(), length.parse::<u8>()) {

@@ -14,7 +14,7 @@ use super::{Consul, ConsulError, Method, parse_body, wire};
 /// The key of the service meta that names the owning node, so that several nodes can share one Consul agent.
 const OWNER_META: &str = "nomadd-node-id";
 const ID_PREFIX: &str = "_nomad-task-";
-/// It outlasts a restart of the agent, and is renewed by each [`Registrar::refresh`].
+/// The TTL of a TTL check. It outlasts a restart of the agent, and is renewed by each [`Registrar::refresh`].
 const CHECK_TTL: Duration = Duration::from_secs(120);
 
 /// A service to register with the Consul agent.

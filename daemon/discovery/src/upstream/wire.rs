@@ -133,12 +133,12 @@ pub fn convert_node_services(NodeServices { node, convert_services }: NodeServic
     DataValue { instances, nodes: vec![node], ..DataValue::default() }
 }
 
-pub fn convert_services(tags: BTreeMap<String, Option<Vec<String>>>) -> DataValue {
+pub fn convert_services(tags_by_service: BTreeMap<String, Option<Vec<String>>>) -> DataValue {
     let stub = |(name, tags): (String, Option<Vec<String>>)| {
         // Consul lists the tags in a different order each time.
         let mut tags = tags.unwrap_or_default();
         tags.sort_unstable();
         ServiceRegistrationStub { service_name: name, tags }
     };
-    DataValue { services: tags.into_iter().map(stub).collect(), ..DataValue::default() }
+    DataValue { services: tags_by_service.into_iter().map(stub).collect(), ..DataValue::default() }
 }

@@ -61,7 +61,7 @@ impl TaskHook for VaultHook {
             )));
         };
         let login = Login { task: task.clone(), block: self.block.clone(), session };
-        // A renewed token is replaced by the running loop. One that was left to expire is replaced at the next start.
+        // The running loop replaces a renewable token. A token that is allowed to expire is replaced at the next start.
         let saved: Option<VaultToken> = task_files::load_private(task, PRIVATE_FILE).await;
         if self.renewal.is_some() && saved.as_ref().is_none_or(|token| login.should_renew(token)) {
             return Ok(());
