@@ -168,7 +168,7 @@ fn inherit_vault_and_secrets(
             task.set_field("Secrets", Field::Blocks(task_secrets));
         }
         extract_default_identity(task);
-        // Inherited blocks are copied into every task, so the copies are charged.
+        // Inherited blocks are copied into every task, so the copies count against the evaluator's budget.
         evaluator.charge(task.span, task.size())?;
     }
     Ok(group)

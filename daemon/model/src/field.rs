@@ -135,12 +135,12 @@ pub struct UnknownVariant {
     pub expected: &'static [&'static str],
 }
 
-macro_rules! zero_is {
+macro_rules! impl_field_with_zero {
     ($($ty:ty => $zero:expr),* $(,)?) => {$(
         impl Field for $ty { fn is_zero(&self) -> bool { *self == $zero } }
     )*};
 }
-zero_is!(bool => false, u8 => 0, u16 => 0, u32 => 0, u64 => 0, usize => 0, i8 => 0, i16 => 0, i32 => 0, i64 => 0, f32 => 0.0, f64 => 0.0);
+impl_field_with_zero!(bool => false, u8 => 0, u16 => 0, u32 => 0, u64 => 0, usize => 0, i8 => 0, i16 => 0, i32 => 0, i64 => 0, f32 => 0.0, f64 => 0.0);
 
 impl Field for String {
     fn is_zero(&self) -> bool {

@@ -57,11 +57,11 @@ macro_rules! api_struct {
                     fn visit_unit<E: ::serde::de::Error>(self) -> ::core::result::Result<$name, E> { Ok($name::default()) }
                     fn visit_map<A: ::serde::de::MapAccess<'de>>(self, mut map: A) -> ::core::result::Result<$name, A::Error> {
                         #[allow(non_camel_case_types, reason = "the variants are field names, and a struct may have none")]
-                        enum At { $($field),* }
+                        enum FieldIndex { $($field),* }
                         let (mut value, mut next) = ($name::default(), 0);
                         while let Some(key) = map.next_key::<$crate::field::Key<'de>>()? {
                             match key.position_in($name::FIELDS, &mut next) {
-                                $(at if at == At::$field as usize => value.$field = $crate::field::read(&mut map, $key)?,)*
+                                $(index if index == FieldIndex::$field as usize => value.$field = $crate::field::read(&mut map, $key)?,)*
                                 _ => drop(map.next_value::<::serde::de::IgnoredAny>()?),
                             }
                         }

@@ -128,7 +128,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
     } = a;
     let renders_templates = |task: &Task| task.restart_policy.as_ref().is_some_and(|restart| restart.render_templates);
     let is_container = CONTAINER_DRIVERS.contains(&driver.as_str());
-    let differs = [
+    let comparisons = [
         ("driver", *driver != b.driver),
         ("user", *user != b.user),
         ("config", *config != b.config),
@@ -152,7 +152,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         ("network", networks_updated(&resources.networks, &b.resources.networks)),
         ("resources", resources_updated(resources, &b.resources)),
     ];
-    if let Some((setting, _)) = differs.into_iter().find(|(_, differs)| *differs) {
+    if let Some((setting, _)) = comparisons.into_iter().find(|(_, differs)| *differs) {
         return Some(setting);
     }
     let is_same_meta = a.meta == b.meta && old.1.meta == new.1.meta && old.0.meta == new.0.meta;

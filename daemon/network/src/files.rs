@@ -1,4 +1,4 @@
-//! Renders the `render_hosts` and `resolv.conf` files of a network namespace. `networks` writes them.
+//! Renders the `/etc/hosts` and `/etc/resolv.conf` files of a network namespace. `networks` writes them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -7,7 +7,7 @@ use nomadd_model::spec::DNSConfig;
 /// The upstream name servers of hosts whose `/etc/resolv.conf` lists only systemd's loopback stub.
 pub const SYSTEMD_UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
-/// Renders `render_hosts`: the loopback entries, `_gateway` (systemd's name for the default gateway), and the hostname.
+/// Renders `/etc/hosts`: the loopback entries, `_gateway` (systemd's name for the default gateway), and the hostname.
 pub fn render_hosts(gateway: Option<IpAddr>, addresses: &[&str], hostname: &str) -> String {
     let mut text = String::from(
         "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\nfe00::0 ip6-localnet\nff00::0 ip6-mcastprefix\n\
@@ -62,7 +62,7 @@ pub fn render_resolv_conf(
     text
 }
 
-/// Renders [`render_resolv_conf`] from the files of this host.
+/// Like [`render_resolv_conf`], with the defaults read from the files of this host.
 pub fn resolv_conf_from_host(requested: Option<&DNSConfig>, isolation: NetworkIsolation) -> String {
     let [host, upstream] = ["/etc/resolv.conf", SYSTEMD_UPSTREAM_RESOLV_CONF]
         .map(|path| std::fs::read_to_string(path).unwrap_or_default());
@@ -126,7 +126,7 @@ pub fn find_invalid_value(dns: &DNSConfig) -> Option<&str> {
     values.map(String::as_str).find(|text| !is_single_field(text))
 }
 
-/// Whether `text` stays one field of one line when it is written to `render_hosts` or `resolv.conf`.
+/// Whether `text` stays one field of one line when it is written to `/etc/hosts` or `/etc/resolv.conf`.
 pub(crate) fn is_single_field(text: &str) -> bool {
     !text.is_empty() && !text.contains(|c: char| c.is_control() || c.is_whitespace())
 }

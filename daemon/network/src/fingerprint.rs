@@ -54,8 +54,8 @@ fn extract_version(text: &str) -> Option<String> {
         let is_version = trimmed.starts_with(|first: char| first.is_ascii_digit()) && trimmed.contains('.');
         is_version.then(|| trimmed.to_owned())
     };
-    let plugin_version = text.lines().find(|line| line.starts_with("CNI ") && line.contains(" plugin "));
-    let plugin_version = plugin_version.and_then(|line| parse_version(line.split_ascii_whitespace().last()?));
+    let version_line = text.lines().find(|line| line.starts_with("CNI ") && line.contains(" plugin "));
+    let plugin_version = version_line.and_then(|line| parse_version(line.split_ascii_whitespace().last()?));
     plugin_version.or_else(|| {
         let line = text.lines().find(|line| line.contains("protocol versions supported"))?;
         parse_version(line.split_ascii_whitespace().last()?)

@@ -94,7 +94,7 @@ impl Listeners {
 fn parse_listener(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, _remote, state) = (fields.next()?, fields.next()?, fields.next()?);
-    // A connected UDP socket is a client's.
+    // Only unconnected UDP sockets (state 07) count as listening; a connected one belongs to a client.
     let expected = match protocol {
         Protocol::Tcp => "0A",
         Protocol::Udp => "07",

@@ -35,7 +35,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Config {
     /// The `resolv.conf` that is written for tasks on the host's network.
     pub file: PathBuf,
-    /// The port on 127.0.0.1 at which the agent answers those tasks.
+    /// The port on 127.0.0.1 at which the agent answers the queries of host-network tasks.
     pub host_port: u16,
     /// Where it answers allocations on the bridge.
     pub bridge: Option<BridgeTarget>,

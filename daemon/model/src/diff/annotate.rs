@@ -50,8 +50,7 @@ fn annotate_count(field: &mut FieldDiff) {
     field.annotations = vec![if increases { CREATE } else { DESTROY }.to_owned()];
 }
 
-/// `with_group` is whether the task is added or removed with its group. This is coarser than `update::tasks_updated`, as in
-/// Nomad.
+/// Annotates a task with the kind of update that it forces. This is coarser than `update::tasks_updated`, as in Nomad.
 fn annotate_task(task: &mut TaskDiff, with_group: bool) {
     let annotation = match task.kind.as_str() {
         "None" => return,

@@ -157,7 +157,8 @@ impl Field for Duration {
     }
 }
 
-/// An instant in nanoseconds since 1970 (UTC); zero is Go's zero time, year 1 in the API.
+/// An instant in nanoseconds since 1970 (UTC). Zero means unset: it formats as Go's zero time (year 1), and is `null`
+/// in the API.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub i64);
 
@@ -309,7 +310,7 @@ mod tests {
             assert_eq!(duration.0, nanos, "{text}");
             assert_eq!(duration.to_string(), printed);
         }
-        // Twice this is -2 in 128 bits.
+        // This sum would overflow an `i128` and wrap around to -2.
         let huge = format!("{0}ns{0}ns", i128::MAX);
         for bad in ["", "5", "s", "1x", "1..5s", "99999999999h", &huge] {
             assert!(Duration::parse(bad).is_err(), "{bad}");

@@ -1,4 +1,4 @@
-//! Reads the recorded HTTP exchanges next to the repository.
+//! Reads the HTTP exchanges that were recorded from real Nomad (the "peer"). They are stored next to the repository.
 
 use std::path::Path;
 

@@ -11,10 +11,10 @@ use std::path::Path;
 
 use super::{BridgeTarget, Config};
 
-/// Ahead of the port mappings of the CNI plugins, which have priority -100.
+/// The priority of the chains: ahead of the port mappings of the CNI plugins, which have priority -100.
 const PRIORITY: i32 = -110;
 
-/// The name servers that tasks were given. Running tasks keep theirs when the host's change.
+/// The name servers that tasks were given. Running tasks keep these even when the host's name servers change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
     /// Every name server; never empty in a script.

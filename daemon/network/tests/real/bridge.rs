@@ -169,7 +169,7 @@ fn next_agent_restores_networks_and_removes_unused_ones() {
         assert_eq!(new_agent.restore("other"), RestoredNetwork::NotFound);
         let mut ids = new_agent.ids_with_prefix("");
         ids.sort();
-        // A network that is reused before the sweep reaches it is kept.
+        // A network that is restored before `remove_unused` reaches it is not removed.
         let ((), restored) = tokio::join!(new_agent.remove_unused(ids), async { new_agent.restore("kept") });
         assert_eq!(restored, RestoredNetwork::Intact(attachment.clone()));
         assert_eq!(new_agent.restore("gone"), RestoredNetwork::NotFound);

@@ -76,7 +76,7 @@ fn missing_plugin_error_lists_the_search_path() {
 #[test]
 fn failed_teardown_at_startup_blocks_its_port_and_is_retried() {
     in_new_namespace(async |test_host: TestHost| {
-        // Fails on every immediate retry.
+        // `DEL` fails twice, so the first teardown and its immediate retry both fail.
         let script = "cat >/dev/null; [ $CNI_COMMAND = ADD ] && exit 0; echo >>$0.tried; [ $(wc -l <$0.tried) -gt 2 ]";
         let mut config = test_host.config();
         config.plugin_dirs.insert(0, test_host.write_plugin("portmap", script));
