@@ -106,7 +106,7 @@ impl Qemu {
         env.retain(|name, _| name == "PATH" || name.starts_with("NOMAD_"));
         // Remove a stale monitor socket from an earlier run.
         drop(fs::remove_file(task_directory.join(MONITOR_SOCKET)));
-        let max = memory_limit(&config, &limits);
+        let memory_max = memory_limit(&config, &limits);
         Ok(ProcessSpec {
             id,
             labels,
@@ -118,7 +118,7 @@ impl Qemu {
             container: None,
             mounts: Vec::new(),
             log,
-            limits: Limits { memory_max_bytes: Some(max), ..limits },
+            limits: Limits { memory_max_bytes: Some(memory_max), ..limits },
             network: None,
             cgroup_override: None,
             oom_score_adj: 0,

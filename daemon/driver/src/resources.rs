@@ -51,7 +51,7 @@ mod tests {
     fn limits(config: &Value) -> Result<(Limits, Vec<Rlimit>), String> {
         let reader = ConfigReader::interpolated("d", &KEYS, config).map_err(|error| error.to_string())?;
         let mut limits = Limits { cpu_shares: 500, core_mhz: 2000, ..Limits::default() };
-        let parsed = ResourceOptions::read(&reader).and_then(|parsed| apply(parsed, &reader, &mut limits));
+        let parsed = ResourceOptions::read(&reader).and_then(|options| apply(options, &reader, &mut limits));
         parsed.map(|ulimit| (limits, ulimit)).map_err(|error| error.to_string())
     }
 

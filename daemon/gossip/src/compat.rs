@@ -87,8 +87,7 @@ fn messages_of_every_release_decode() {
     fixtures.check("sealed", &hello, sealed, |packet| seal::open(Some(&loaded_keyring), DATAGRAM_AAD, packet).unwrap());
     let unencrypted = |bytes: &Vec<u8>| seal::seal(None, DATAGRAM_AAD, bytes).unwrap();
     fixtures.check("clear", &hello, unencrypted, |packet| seal::open(None, DATAGRAM_AAD, packet).unwrap());
-    let keys = |loaded_keyring: &Keyring| {
-        loaded_keyring.keys().iter().map(crate::key::GossipKey::to_base64).collect::<Vec<_>>()
+    let keys = |keyring: &Keyring| { keyring.keys().iter().map(crate::key::GossipKey::to_base64).collect::<Vec<_>>()
     };
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("serf.keyring");
@@ -116,15 +115,12 @@ fn messages_of_every_release_decode() {
     let (holder, claimant) = (a.address, b.address);
     check_decoded(&mut fixtures, "taken", &[NameConflict { name: "a.global".into(), holder, claimant }]);
     let key = || WireKey(KEY.to_owned());
-    let keyring = |operation| Request::Keyring { sender: a.clone(), operation };
+    let keyring_request = |operation| Request::Keyring { sender: a.clone(), operation };
     let requests = [
         Request::Join { sender: a.clone(), entries: vec![entry(State::Alive)] },
         Request::Digest { sender: a.clone(), buckets: vec![1, u64::MAX] },
         Request::Entries { sender: a.clone(), entries: vec![entry(State::Left)] },
-        keyring(KeyOperation::List {}),
-        keyring(KeyOperation::Install { key: key() }),
-        keyring(KeyOperation::Use { key: key() }),
-        keyring(KeyOperation::Remove { key: key() }),
+        keyring_request(KeyOperation::List {}), keyring_request(KeyOperation::Install { key: key() }), keyring_request(KeyOperation::Use { key: key() }), keyring_request(KeyOperation::Remove { key: key() }),
     ];
     check_encoded(&mut fixtures, "requests", &requests);
     let responses = [

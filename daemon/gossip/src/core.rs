@@ -173,10 +173,10 @@ impl Core {
             tags,
             force_leave: None,
         });
-        for (timer_kind, timing) in
+        for (timer_kind, interval) in
             [(TimerKind::Sync, core.timing.sync_interval), (TimerKind::Reconnect, core.timing.reconnect_interval)]
         {
-            let delay = core.jittered(timing);
+            let delay = core.jittered(interval);
             core.timers.push(now.monotonic + delay, timer_kind);
         }
         core.timers.push(now.monotonic + HOUSEKEEPING_INTERVAL, TimerKind::Housekeeping);
@@ -217,7 +217,7 @@ impl Core {
         if self.leave_state == LeaveState::Left {
             return;
         }
-        if let Some(lag) = self.timers.next_deadline().and_then(|timer_kind| now.monotonic.checked_sub(timer_kind))
+        if let Some(lag) = self.timers.next_deadline().and_then(|deadline| now.monotonic.checked_sub(deadline))
             && lag > self.timing.probe_interval * 2
         {
             self.timers.postpone_suspicions(lag);

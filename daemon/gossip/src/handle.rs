@@ -43,7 +43,7 @@ type LoopCommand = Box<dyn FnOnce(&mut Core, Now) -> Completion + Send>;
 type Completion = Box<dyn FnOnce() + Send>;
 /// The capacity of the command queue.
 const MAX_COMMANDS: usize = 256;
-/// How often an echo request is sent before the other member counts as unreachable, and the wait after each.
+/// How many echo requests are sent before the other member counts as unreachable, and the wait after each.
 const ECHO_ATTEMPTS: usize = 6;
 const ECHO_WAIT: Duration = Duration::from_millis(150);
 const KEY_WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -110,7 +110,7 @@ pub const fn role(is_server: bool, is_client: bool) -> &'static str {
     }
 }
 
-/// The state of a member, as the host list shows it.
+/// The status of a member, as the host list shows it.
 pub const fn state(status: Status) -> &'static str {
     match status {
         Status::Leaving => Status::Left.as_str(),

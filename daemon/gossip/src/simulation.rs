@@ -291,13 +291,12 @@ impl Simulation {
                 }
             }
             Event::Tick(host) => {
-                let host_index = self.elapsed;
+                let elapsed = self.elapsed;
                 let state = &mut self.hosts[host];
-                if state.next_tick == Some(host_index)
-                    || state.next_tick.is_some_and(|next_tick| next_tick <= host_index)
+                if state.next_tick == Some(elapsed) || state.next_tick.is_some_and(|next_tick| next_tick <= elapsed)
                 {
                     state.next_tick = None;
-                    if state.alive && state.started_at <= host_index {
+                    if state.alive && state.started_at <= elapsed {
                         self.with_core(host, |core, now| core.tick(now));
                     }
                 }

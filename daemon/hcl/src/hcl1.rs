@@ -15,7 +15,7 @@ use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
 
 /// The summary of errors about nesting.
 pub(crate) const TOO_DEEP: &str = "Nesting too deep";
-/// The summary of errors about a bare word in the place of a value.
+/// The summary of errors about a bare word where a value is expected.
 pub(crate) const NOT_A_VALUE: &str = "Invalid value";
 
 const MAX_DEPTH: usize = 64;

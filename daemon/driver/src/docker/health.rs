@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn unset_healthcheck_fields_get_dockers_defaults() {
-        let command_line = |test: &[&str]| check_config(test, 0).map(|command_line| command_line.command.join(" "));
+        let command_line = |test: &[&str]| check_config(test, 0).map(|config| config.command.join(" "));
         assert_eq!(command_line(&["CMD", "curl", "-f"]).as_deref(), Some("curl -f"));
         assert_eq!(command_line(&["CMD-SHELL", "a || b"]).as_deref(), Some("/bin/sh -c a || b"));
         assert_eq!((command_line(&["NONE"]), command_line(&[]), command_line(&["CMD"])), (None, None, None));

@@ -165,8 +165,7 @@ mod tests {
             volumes_enabled,
         };
         let reader = ConfigReader::interpolated("docker", &keys::KEYS, &config).unwrap();
-        let reader = mounts::read(&reader).map_err(|error| error.to_string())?;
-        reader.into_iter().map(|(_, mount_config)| find(mount_config, &sources)).collect()
+        let mount_configs = mounts::read(&reader).map_err(|error| error.to_string())?; mount_configs.into_iter().map(|(_, mount_config)| find(mount_config, &sources)).collect()
     }
 
     /// Resolves the source of a mount as the driver would.

@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn an_invalid_profile_is_rejected_without_quoting_the_file() {
-        let profile_with = |profile_with: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [profile_with]});
+        let profile_with = |rule: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]});
         for (profile, reason) in [
             (json!({"secret": "word"}), "it is not a seccomp profile in Docker's format (line 1"),
             (json!("word"), "it is not a seccomp profile"),

@@ -66,12 +66,11 @@ impl SpecInputs<'_> {
             kill_timeout,
         } = task;
         let config = self.config;
-        let requested = user
-            .filter(|user| !user.is_empty())
+        let requested_user = user.filter(|user| !user.is_empty())
             .or(podman::keep_id_user(config)?)
             .unwrap_or_else(|| self.image.user.clone());
-        let resolved_user = user::lookup(self.root, &requested, &config.strings("group_add"))
-            .map_err(|reason| PrepareError::User { user: requested.clone(), reason })?;
+        let resolved_user = user::lookup(self.root, &requested_user, &config.strings("group_add"))
+            .map_err(|reason| PrepareError::User { user: requested_user.clone(), reason })?;
 
         let mut container = ContainerSpec::new(self.root);
         self.apply_namespaces(&mut container, network.namespace.clone())?;
@@ -242,21 +241,15 @@ impl SpecInputs<'_> {
         group_netns: Option<PathBuf>,
     ) -> Result<(), PrepareError> {
         let config = self.config;
-        let share = |key: &'static str, allowed_modes_key: &str| {
-            let share = isolation::to_share(options::namespace_mode(config, key)?);
+        let checked_mode = |key: &'static str, allowed_modes_key: &str| { let requested = isolation::to_share(options::namespace_mode(config, key)?);
             let allowed = self.settings.allowed_modes.get(allowed_modes_key);
-            if share == NamespaceMode::Host && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host"))
+            if requested == NamespaceMode::Host && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host"))
             {
                 return Err(config.error(key, "is \"host\", which the agent's allowed_modes does not allow"));
             }
-            Ok(share)
-        };
-        container.namespaces.pid = share("pid_mode", "pid")?;
-        container.namespaces.ipc = share("ipc_mode", "ipc")?;
-        container.namespaces.uts = share("uts_mode", "uts")?;
+            Ok(requested) }; container.namespaces.pid = checked_mode("pid_mode", "pid")?; container.namespaces.ipc = checked_mode("ipc_mode", "ipc")?; container.namespaces.uts = checked_mode("uts_mode", "uts")?;
         // Containers always share the host's user namespace, so only the check against `allowed_modes` matters.
-        share("userns_mode", "userns")?;
-        container.namespaces.cgroup = share("cgroupns", "cgroup")?;
+        checked_mode("userns_mode", "userns")?; container.namespaces.cgroup = checked_mode("cgroupns", "cgroup")?;
         container.namespaces.network = match (options::network_mode(config)?, group_netns) {
             (NetworkMode::Default | NetworkMode::Host, None) => Network::Host,
             (NetworkMode::None, None) => Network::None,

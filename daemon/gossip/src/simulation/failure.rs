@@ -85,7 +85,7 @@ fn stalled_process_does_not_declare_others_failed() {
             sim.pause(paused);
             sim.run_for(stall);
             sim.resume(paused);
-            let false_failures: Vec<_> = sim.failures.iter().filter(|(_, at, _)| *at == paused).collect();
+            let false_failures: Vec<_> = sim.failures.iter().filter(|(_, observer, _)| *observer == paused).collect();
             assert!(false_failures.is_empty(), "after {stall:?}: {false_failures:?}");
             sim.run_until(30 * SECOND, "all members see each other as alive", |sim| {
                 (0..5).all(|host| sim.count(host, Status::Alive) == 5)

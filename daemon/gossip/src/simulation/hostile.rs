@@ -207,13 +207,13 @@ fn forged_packets_leave_bounded_state() {
         payload
     });
     assert!(dead[0] <= 100 && dead[1] < 100, "{dead:?}");
-    let announcement = state_sizes_after_packets(|number| {
+    let sizes_after_announcements = state_sizes_after_packets(|number| {
         let kind = BroadcastKind::Tags { version: (1, 1), tags: Default::default() };
         let announcement =
             encode(&Announcement { name: format!("made-up-{number}").into(), generation: 1, kind }).unwrap();
         [&[0, 0, 0, announcement.len() as u8], &announcement[..]].concat()
     });
-    assert!(announcement[2] <= 101, "{announcement:?}");
+    assert!(sizes_after_announcements[2] <= 101, "{sizes_after_announcements:?}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ async fn key_rotation_drops_no_packets() {
     let list_report = a.keyring_list().await.unwrap();
     assert_eq!((list_report.nodes, list_report.responses, list_report.errors.len()), (4, 4, 0));
     assert_eq!(list_report.keys, BTreeMap::from([(key(&old), 4)]));
-    assert!(!format!("{list_report:?}").contains(&old), "no key in debug");
+    assert!(!format!("{list_report:?}").contains(&old), "Debug output must not contain the key");
 
     assert!(matches!(a.keyring_use(&new).await, Err(KeyringError::UnknownKey)));
     assert!(matches!(a.keyring_remove(&old).await, Err(KeyringError::RemovingPrimary)));

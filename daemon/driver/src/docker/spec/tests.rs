@@ -178,15 +178,15 @@ fn an_image_volume_cannot_name_a_host_path() {
     let volumes = ["/data", "up/../etc", "x\0rw\0private\0\0bind\0/\0below"];
     let volumes = volumes.map(str::to_owned).into();
     let image = ImageConfig { volumes, ..ImageConfig::default() };
-    let volumes = |config: Value| {
+    let volume_targets = |config: Value| {
         let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
         let mounts = Fixture { image: image.clone(), settings, ..with_config(config) }.container().mounts;
         let is_volume = |mount: &Mount| matches!(mount.source, Source::Bind { recursion: Recursion::NonRecursive, .. });
         mounts.into_iter().filter(is_volume).map(|mount| mount.target).collect::<Vec<_>>()
     };
-    assert_eq!(volumes(json!({"readonly_rootfs": true})), [PathBuf::from("/data")]);
-    assert_eq!(volumes(json!({"privileged": true})), [PathBuf::from("/data")], "overlays cannot be nested");
-    assert!(volumes(json!({})).is_empty());
+    assert_eq!(volume_targets(json!({"readonly_rootfs": true})), [PathBuf::from("/data")]);
+    assert_eq!(volume_targets(json!({"privileged": true})), [PathBuf::from("/data")], "overlays cannot be nested");
+    assert!(volume_targets(json!({})).is_empty());
 }
 
 #[test]
