@@ -307,7 +307,7 @@ fn is_mount_point(path: &Path) -> bool {
 fn mount_points() -> Result<Vec<PathBuf>, DirectoryError> {
     let mountinfo = Path::new("/proc/self/mountinfo");
     let bytes = fs::read(mountinfo).map_err(io_error("read", mountinfo))?;
-    let path = |line: &[u8]| {
+    let parse_line = |line: &[u8]| {
         let mut parts = line.split(|byte| *byte == b' ').nth(4)?.split(|byte| *byte == b'\\');
         let mut path = parts.next()?.to_vec();
         for part in parts {
@@ -317,7 +317,7 @@ fn mount_points() -> Result<Vec<PathBuf>, DirectoryError> {
         }
         Some(PathBuf::from(OsString::from_vec(path)))
     };
-    Ok(bytes.split(|byte| *byte == b'\n').filter_map(path).collect())
+    Ok(bytes.split(|byte| *byte == b'\n').filter_map(parse_line).collect())
 }
 
 #[cfg(test)]

@@ -55,7 +55,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Removes them from a message, also where it quotes them. A very short value would match inside ordinary words.
+    /// Removes the tokens and secrets from a message, also where it quotes them. A very short value would match inside
+    /// ordinary words.
     pub fn redact(&self, message: String) -> String {
         const MIN_BYTES: usize = 4;
         let tokens = self.variables.iter().filter(|(name, _)| name.contains("TOKEN")).map(|(_, value)| value);

@@ -312,7 +312,7 @@ fn container_ports(
     let container_side =
         |label: &str, to: i64, value: i64| map.get(label).copied().unwrap_or(if to > 0 { to } else { value });
     let mut allocated: Vec<(String, i64, i64)> = Vec::new();
-    let task_networks = resources.tasks.get(&task.name).into_iter().flat_map(|task_networks| &task_networks.networks);
+    let task_networks = resources.tasks.get(&task.name).into_iter().flat_map(|task_resources| &task_resources.networks);
     for network in task_networks {
         for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
             allocated.push((network.ip.clone(), port.value, container_side(&port.label, port.to, port.value)));

@@ -117,7 +117,7 @@ pub enum RunnerMessage {
     HookKill(Text, String),
     /// The registry of services has changed.
     ServicesChanged,
-    /// Servers did not store the services.
+    /// The servers did not store the services: send them again.
     ResendServices,
     /// Restart tasks.
     RestartRequest(RestartRequest, ReplySender),
@@ -144,7 +144,7 @@ pub enum RestartRequest {
     RunningTasks,
     /// One running task.
     Task(Text),
-    /// The running ones, for a reason that a hook gives.
+    /// All running tasks, for a reason that a hook gives.
     ByHook(String, RestartMode),
     /// All tasks, including finished ones.
     AllTasks,
@@ -274,7 +274,7 @@ impl SharedAlloc {
     /// Waits until the adoption has finished. Before that, the set of running processes is unknown.
     pub async fn wait_for_adoption(&self) {
         let mut adoption_finished = self.adoption_finished.subscribe();
-        drop(adoption_finished.wait_for(|adoption_finished| *adoption_finished).await);
+        drop(adoption_finished.wait_for(|is_finished| *is_finished).await);
     }
     /// The allocation as servers last sent it.
     pub fn assigned(&self) -> Arc<AssignedAllocation> {
@@ -313,7 +313,7 @@ impl AllocView {
         let is_recent = self.terminated_at.is_some_and(|terminated_at| now.since(terminated_at) < max_age);
         is_recent && self.group().is_some_and(|(_, group)| is_retained(&group.ephemeral_disk))
     }
-    /// Its job and group.
+    /// The allocation's job and task group.
     pub fn group(&self) -> Option<(&Job, &TaskGroup)> {
         job_and_group(&self.assigned)
     }

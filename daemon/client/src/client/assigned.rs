@@ -101,9 +101,7 @@ impl Inner {
     fn assign(self: &Arc<Self>, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
         let id = assigned.allocation.id;
         let previous = assigned.allocation.previous_allocation;
-        if let Some(barrier) = self.never_started().get(&previous) {
-            assigned.allocation.previous_allocation = *barrier;
-        }
+        if let Some(files_owner) = self.never_started().get(&previous) { assigned.allocation.previous_allocation = *files_owner; }
         let existing = self.lock_allocations().get(&id).cloned();
         if let Some(shared) = existing {
             if update_kind == UpdateKind::Resync && !assigned.allocation.client_status.is_terminal() {

@@ -76,8 +76,8 @@ impl Cloud {
 
 /// Queries the cloud's metadata service, if there is one, and registers the node again with the attributes.
 pub async fn fingerprint(context: Arc<Context>) {
-    let found = Cloud::detect(|file| read_trimmed(&format!("/sys/class/dmi/id/{file}")));
-    let Some(cloud) = found.filter(|cloud| cloud.is_enabled(&context.config.options)) else { return };
+    let detected = Cloud::detect(|file| read_trimmed(&format!("/sys/class/dmi/id/{file}")));
+    let Some(cloud) = detected.filter(|cloud| cloud.is_enabled(&context.config.options)) else { return };
     // Gives up once the delay has passed the maximum.
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
     let metadata = loop {

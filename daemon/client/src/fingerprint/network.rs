@@ -152,8 +152,8 @@ fn set_addresses(
 /// host network, such as a VPN's.
 fn update_secondary_interfaces(node: &mut Node, config: &ClientConfig, interfaces: &[Interface]) {
     let resources = &mut node.node_resources;
-    let default_name = resources.networks.iter().find(|network| network.mode == HOST_MODE);
-    let default_name = default_name.map(|network| network.device.clone()).unwrap_or_default();
+    let default_network = resources.networks.iter().find(|network| network.mode == HOST_MODE);
+    let default_name = default_network.map(|network| network.device.clone()).unwrap_or_default();
     let networks = &mut resources.node_networks;
     networks.retain(|network| network.mode != HOST_MODE || network.device == default_name);
     let others = interfaces.iter().filter(|interface| interface.name != default_name);

@@ -106,7 +106,7 @@ impl AllocHandle {
     pub fn id(&self) -> AllocationId {
         self.shared.id
     }
-    /// The allocation and its job as servers last sent them. `allocation::shared::group_of` finds the group.
+    /// The allocation and its job as servers last sent them. `allocation::shared::job_and_group` finds the group.
     pub fn assigned(&self) -> Arc<AssignedAllocation> {
         self.shared.assigned()
     }

@@ -55,8 +55,8 @@ fn with_current_addresses(stored: &AllocatedResources, node: &Node, host_address
     let requested: Vec<_> =
         requested.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports)).collect();
     for port in &mut resources.shared.ports {
-        let request = requested.iter().find(|requested| *requested.label == *port.label);
-        let host_network = request.map_or("", |requested| requested.host_network.as_str());
+        let request = requested.iter().find(|candidate| *candidate.label == *port.label);
+        let host_network = request.map_or("", |request| request.host_network.as_str());
         if let Some(ip) = replacement_address(&port.host_ip, host_network, node, host_addresses) {
             port.host_ip = ip.into();
         }

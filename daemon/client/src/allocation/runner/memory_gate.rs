@@ -61,7 +61,7 @@ impl MemoryGate {
     }
 }
 
-/// The memory that an allocation needs in addition to those in `active_allocs`. One that has not started reuses the memory of
+/// The memory that an allocation needs in addition to the active ones. One that has not started reuses the memory of
 /// its predecessors, and needs none if it was stopped.
 fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, active_allocs: &BTreeMap<AllocationId, i64>) -> i64 {
     let view = alloc.lock();

@@ -264,14 +264,14 @@ impl AllocRunner {
         };
         let fetched = if migrates {
             let context = self.context.clone();
-            let mut fetched = Box::pin(disk_migration::fetch(&context, params));
-            match self.await_unless(Self::is_cancelled, tokio::time::timeout(WAIT_EVENT_DELAY, &mut fetched)).await? {
+            let mut fetch = Box::pin(disk_migration::fetch(&context, params));
+            match self.await_unless(Self::is_cancelled, tokio::time::timeout(WAIT_EVENT_DELAY, &mut fetch)).await? {
                 Ok(fetched) => fetched,
                 Err(_) => {
                     self.emit_setup_message(format!(
                         "Waiting for allocation {previous} to stop and for its ephemeral disk to be migrated"
                     ));
-                    self.await_unless(Self::is_cancelled, fetched).await?
+                    self.await_unless(Self::is_cancelled, fetch).await?
                 }
             }
         } else {

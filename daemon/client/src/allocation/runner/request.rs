@@ -11,8 +11,9 @@ use crate::allocation::shared::{ReplySender, RequestError, RestartRequest, Runne
 use crate::allocation::task::{Phase, TaskMachine};
 
 impl AllocRunner {
-    /// Restarts tasks. Unless only one is restarted, the group's services are deregistered for the group's `shutdown_delay` and
-    /// until the old processes have exited. The restart continues if the caller disconnects, or they would stay deregistered.
+    /// Restarts tasks. Unless only one is restarted, the group's services are deregistered for the group's
+    /// `shutdown_delay` and until the old processes have exited. The restart continues if the caller disconnects, or
+    /// the services would stay deregistered.
     pub(super) fn prepare_restart(&mut self, request: RestartRequest, reply: ReplySender) {
         let group = job_and_group(&self.assigned).map(|(_, group)| group).filter(|group| !group.services.is_empty());
         let delay = group.map(|group| group.shutdown_delay.unwrap_or_default()).filter(|delay| match request {

@@ -32,7 +32,7 @@ pub struct Attempt {
     pub resumed_from: Option<Time>,
 }
 
-/// Starts the process of a task. The returned notes list what the host does not provide or enforce.
+/// Starts the process of a task. The returned warnings list what the host does not provide or enforce.
 pub async fn start(
     context: &Arc<Context>,
     shared: &SharedAlloc,

@@ -71,7 +71,7 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> TaskExit 
                         .to_owned()
                 });
                 let log_loss_message = conditions.log_loss;
-                let log_loss_message = (log_loss_message != previous.log_loss).then(|| {
+                let loss_message = (log_loss_message != previous.log_loss).then(|| {
                     format!(
                         "{log_loss_message} of output could not be written to the log files so far: the disk is full, or the \
                          log directory is missing"
@@ -82,7 +82,7 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> TaskExit 
                         .to_owned()
                 });
                 previous = conditions;
-                stuck_message.into_iter().chain(pids_limit_message).chain(log_loss_message).for_each(|message| emit(DriverEvent { message, image: String::new() }));
+                stuck_message.into_iter().chain(pids_limit_message).chain(loss_message).for_each(|message| emit(DriverEvent { message, image: String::new() }));
             }
         }
     }

@@ -91,11 +91,11 @@ fn user_attributes(cloud: Cloud, metadata: &Value) -> Vec<(String, String)> {
     match cloud {
         Cloud::Aws | Cloud::DigitalOcean => Vec::new(),
         Cloud::Azure => {
-            let tag = |tag: &Value| {
+            let tag_attribute = |tag: &Value| {
                 let (name, value) = (tag.get("name")?.as_str()?, tag.get("value")?.as_str()?);
                 Some((attribute_name("azure.tag", name), value.to_owned()))
             };
-            array_items(metadata.pointer("/compute/tagsList")).iter().filter_map(tag).collect()
+            array_items(metadata.pointer("/compute/tagsList")).iter().filter_map(tag_attribute).collect()
         }
         Cloud::Gce => {
             let tags = array_items(metadata.get("tags")).iter().filter_map(Value::as_str);

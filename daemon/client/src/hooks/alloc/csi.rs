@@ -1,4 +1,4 @@
-//! Claims and mounts the volumes of a group that servers have to grant, and releases them after the last task has
+//! Claims and mounts the volumes of a group that the servers have to grant, and releases them after the last task has
 //! exited.
 //!
 //! Those are CSI volumes, and host volumes that a `create` block requests. A claim is released only after its volume is

@@ -96,10 +96,10 @@ async fn resolve(task: &TaskHandle, block: TaskArtifact) -> Result<Artifact, Sta
 
 async fn download(context: &Context, task: &TaskHandle, artifact: &Artifact) -> Result<(), StartFailure> {
     let source = artifact.display_source();
-    let download_progress = |download_progress| {
+    let report_progress = |download_progress| {
         task.try_emit(TaskEventKind::HookMessage, format!("Downloading {source}: {download_progress}"))
     };
-    artifact::fetch(artifact, &context.config.artifact, download_progress).await.map_err(|error| {
+    artifact::fetch(artifact, &context.config.artifact, report_progress).await.map_err(|error| {
         let recoverability = if error.recoverable { Recoverability::Recoverable } else { Recoverability::Fatal };
         StartFailure::new(StartStep::Artifact, error, recoverability)
     })

@@ -45,7 +45,7 @@ impl TaskHook for NetworkHook {
         let is_isolated = context
             .drivers
             .capabilities(&definition.driver)
-            .is_some_and(|container_network| container_network.host_paths == Support::Unsupported);
+            .is_some_and(|capabilities| capabilities.host_paths == Support::Unsupported);
         let has_resolver = start.network.files.iter().any(|(_, target)| target == Path::new(RESOLV_CONF));
         if is_isolated
             && !has_resolver

@@ -12,13 +12,13 @@ impl Permissions {
     pub(super) fn from_template(template: &Template) -> Result<Self, BlockErrorKind> {
         let text = if template.perms.is_empty() { "644" } else { &template.perms };
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o1777);
-        let id = |id: Option<i64>| {
+        let parse_id = |id: Option<i64>| {
             let valid =
                 |id| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(BlockErrorKind::InvalidOwner(id));
             id.filter(|id| *id >= 0).map(valid).transpose()
         };
         let mode = mode.ok_or_else(|| BlockErrorKind::InvalidPermissions(text.to_owned()))?;
-        Ok(Self { mode, uid: id(template.uid)?, gid: id(template.gid)? })
+        Ok(Self { mode, uid: parse_id(template.uid)?, gid: parse_id(template.gid)? })
     }
 }
 
