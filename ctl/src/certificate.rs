@@ -206,7 +206,7 @@ pub fn sign(ca: &str, ca_key: &str, request: &CertificateRequest) -> anyhow::Res
     Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// The fields that the `parse_info` commands show.
+/// The fields that `tls ca info` and `tls cert info` show.
 pub struct CertificateInfo {
     /// The serial number in decimal.
     pub serial: String,

@@ -164,7 +164,7 @@ fn format_method(method: &AclAuthMethod, context: &Context) -> String {
         .with("Create Index", method.create_index)
         .with("Modify Index", method.modify_index);
     let Some(config) = &method.config else { return block.render() };
-    let mappings = |mappings: &BTreeMap<String, String>| {
+    let format_mappings = |mappings: &BTreeMap<String, String>| {
         mappings.iter().map(|(claim, name)| format!("{{{claim}: {name}}}")).collect::<Vec<_>>().join("; ")
     };
     let details = KeyValueBlock::new()
@@ -185,8 +185,8 @@ fn format_method(method: &AclAuthMethod, context: &Context) -> String {
         .with("Expiration Leeway", config.expiration_leeway.0)
         .with("NotBefore Leeway", config.not_before_leeway.0)
         .with("ClockSkew Leeway", config.clock_skew_leeway.0)
-        .with("Claim mappings", mappings(&config.claim_mappings))
-        .with("List claim mappings", mappings(&config.list_claim_mappings));
+        .with("Claim mappings", format_mappings(&config.claim_mappings))
+        .with("List claim mappings", format_mappings(&config.list_claim_mappings));
     format!("{}\n\n{}\n{}", block.render(), context.bold("Auth Method Config"), details.render())
 }
 

@@ -145,8 +145,8 @@ fn format_policy(policy: &AclPolicy, context: &Context) -> String {
             .with("Task", task);
         text.push_str(&format!("\n\n{}\n{}", context.bold("Associated Workload"), block.render()));
     }
-    let line = |line: &str| printable_lines(line) + "\n";
-    format!("{text}\n\n{}\n\n{}", context.bold("Rules"), policy.rules.lines().map(line).collect::<String>())
+    let format_line = |line: &str| printable_lines(line) + "\n";
+    format!("{text}\n\n{}\n\n{}", context.bold("Rules"), policy.rules.lines().map(format_line).collect::<String>())
 }
 
 fn format_table(policies: &[AclPolicy]) -> Table {

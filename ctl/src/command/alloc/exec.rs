@@ -145,16 +145,16 @@ async fn run_session(sender: ExecSender, receiver: ExecReceiver, input: InputOpt
 }
 
 async fn receive(mut receiver: ExecReceiver, output_closed: mpsc::Sender<()>) -> CommandResult {
-    let (mut stdout_open, mut error) = (true, true);
+    let (mut stdout_open, mut stderr_open) = (true, true);
     while let Some(output) = receiver.next().await.map_err(|error| exec_failure(&error))? {
         for (chunk, destination, open) in
-            [(output.stdout, Destination::Stdout, &mut stdout_open), (output.stderr, Destination::Stderr, &mut error)]
+            [(output.stdout, Destination::Stdout, &mut stdout_open), (output.stderr, Destination::Stderr, &mut stderr_open)]
         {
             let Some(chunk) = chunk else { continue };
             stream::write_output(destination, &chunk.data.0)?;
             *open &= !chunk.close;
         }
-        if !stdout_open && !error {
+        if !stdout_open && !stderr_open {
             // The agent reports the exit code only after standard input is closed.
             let _best_effort = output_closed.try_send(());
         }

@@ -61,8 +61,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let range =
         stream::parse_range(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
     let task = args.task.clone().or(task);
-    let requested = task.as_deref().unwrap_or_default();
-    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: requested, wait: args.follow };
+    let requested_task = task.as_deref().unwrap_or_default();
+    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: requested_task, wait: args.follow };
     let selected = select::select(&context, selector, IdLength::from_verbose(args.verbose)).await?;
     let task = match task {
         Some(task) => task,

@@ -179,7 +179,8 @@ pub fn not_running_reason(allocation: &AllocationListStub, task: &str) -> Option
     let lines = states().map(|(name, state)| {
         let event = state.events.last().map(|event| format!(" ({}: {})", event.kind, event.display_message()));
         let mut line = format!("Task {:?} is {}{}", name.as_str(), state.state, event.unwrap_or_default());
-        // A task that has never started usually waits for others: prestart tasks, or for a poststop task the main ones.
+        // A task that has never started usually waits for other tasks: a main task for the prestart tasks, a poststop
+        // task for the main ones.
         if state.state == TaskStatus::Pending && state.started_at.0 == 0 {
             let running = allocation.task_states.iter().filter(|(_, other)| other.state == TaskStatus::Running);
             let names: Vec<_> = running.map(|(name, _)| format!("{:?}", name.as_str())).collect();

@@ -57,7 +57,7 @@ pub async fn run(args: Args, change: Change, context: Context) -> CommandResult 
     let context = find::with_namespace(&context, &deployment.namespace);
     let id = deployment.id.to_string();
     let to_failure = |error: ApiError| Failure::request(action, &error);
-    let put = |action: &str| Request::put(format!("/v1/deployment/{action}/{id}"));
+    let put = |route: &str| Request::put(format!("/v1/deployment/{route}/{id}"));
     let request = match change {
         Change::Fail => put("fail").json(&json!({ "DeploymentID": id })),
         Change::Unblock => put("unblock").json(&json!({ "DeploymentID": id })),

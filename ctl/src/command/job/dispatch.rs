@@ -13,7 +13,7 @@ use crate::table::KeyValueBlock;
 use crate::text::IdLength;
 use crate::{hint, monitor};
 
-/// Payloads up to this size are sent, so that the servers report their own limit.
+/// The CLI sends payloads up to this size and leaves it to the servers to enforce their lower limit.
 const MAX_INPUT_BYTES: usize = 1 << 20;
 
 /// Arguments of `job dispatch`.

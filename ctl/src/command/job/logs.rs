@@ -239,8 +239,8 @@ async fn watch_allocations(
     Ok((response.value.unwrap_or_default(), response.meta.index.max(1)))
 }
 
-/// Copies lines to the printer until the source ends. Agents can restart while tasks keep running, so errors are
-/// retried with backoff, and each distinct error is printed once.
+/// Sends lines to be printed until the source ends. Agents can restart while tasks keep running, so errors are retried
+/// with backoff, and each distinct error is printed once.
 async fn copy_lines(mut source: impl LineSource, printer: mpsc::Sender<String>) {
     let (mut backoff, mut last_error) = (REOPEN_BACKOFF, String::new());
     loop {

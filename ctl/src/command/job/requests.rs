@@ -20,7 +20,7 @@ pub async fn call<T: DeserializeOwned>(context: &Context, request: Request, acti
     context.client.call(request).await.map(|response| response.value).map_err(|error| Failure::request(action, &error))
 }
 
-/// Like [`get`], with a JSON body.
+/// Like [`call`], with a JSON body.
 pub async fn call_with_body<B: serde::Serialize, T: DeserializeOwned>(
     context: &Context,
     request: Request,

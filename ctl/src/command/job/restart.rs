@@ -374,12 +374,12 @@ mod tests {
         };
         for (kind, expected) in [(JobType::System, None), (JobType::Service, Some(20))] {
             let allocations = [stub(kind, 1, 20), stub(kind, 2, 10)];
-            let found = |allocations: &[AllocationListStub]| {
+            let replacement_index = |allocations: &[AllocationListStub]| {
                 find_replacement(&allocations[1], allocations).map(|found| found.create_index)
             };
-            assert_eq!(found(&allocations), expected);
+            assert_eq!(replacement_index(&allocations), expected);
             let [first, stopped] = allocations;
-            assert_eq!(found(&[stub(kind, 2, 30), stopped, first]), Some(30));
+            assert_eq!(replacement_index(&[stub(kind, 2, 30), stopped, first]), Some(30));
         }
     }
 

@@ -61,7 +61,7 @@ pub async fn export(args: Export, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-/// Checks all entries before the first is written.
+/// Imports an export file. All entries are validated before the first is written.
 pub async fn import(args: Import, context: &Context) -> CommandResult {
     let (name, json) = match input::path_from_argument(&args.data) {
         Some(path) => {

@@ -8,7 +8,7 @@ use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::text::printable;
 
-/// The condition of a write.
+/// The check-and-set flags of a write.
 #[derive(Debug, clap::Args)]
 struct CasArgs {
     /// Check-and-set: write only if the key's modify index is that of -modify-index

@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REQUEST_BYTES: u64 = 256 << 10;
 const MAX_CONNECTIONS: usize = 32;
 
-/// Listens on every address of the name, since a browser may resolve `localhost` to either family.
+/// Listens on every address that the host name resolves to, since a browser may resolve `localhost` to IPv4 or IPv6.
 pub struct Listener(Vec<TcpListener>);
 
 /// The browser's redirect request, which has not received a response yet.
@@ -56,7 +56,7 @@ impl Listener {
         for address in addresses {
             match TcpListener::bind(address).await {
                 Ok(listener) => listeners.push(listener),
-                // The process that holds the port would receive the authorization code.
+                // Fail, because the process that holds the port would receive the authorization code.
                 Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return Err(to_failure(error)),
                 Err(error) => last_error = error,
             }

@@ -38,7 +38,7 @@ pub enum Pool {
     Nodes(ShowArgs),
 }
 
-/// Arguments of `node pool info`, `format_jobs` and `format_nodes`.
+/// Arguments of `node pool info`, `node pool jobs` and `node pool nodes`.
 #[derive(Debug, clap::Args)]
 pub struct ShowArgs {
     /// The pool's name

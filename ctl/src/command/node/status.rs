@@ -208,6 +208,6 @@ async fn allocations(client: &Client, id: &str) -> Result<Vec<AllocationListStub
     );
     let response = response.await.map_err(|error| Failure::request("querying node allocations", &error))?;
     let mut stubs = response.value.unwrap_or_default();
-    stubs.sort_by_key(|stubs| std::cmp::Reverse((stubs.create_index, stubs.create_time)));
+    stubs.sort_by_key(|stub| std::cmp::Reverse((stub.create_index, stub.create_time)));
     Ok(stubs)
 }

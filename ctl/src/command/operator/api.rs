@@ -103,7 +103,7 @@ fn split_url(text: &str) -> (Option<&str>, String) {
         return (None, text.to_owned());
     }
     let scheme_len =
-        ["http://", "https://"].into_iter().find(|scheme_len| text.starts_with(scheme_len)).map_or(0, str::len);
+        ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme)).map_or(0, str::len);
     let end = text[scheme_len..].find(['/', '?']).map_or(text.len(), |index| scheme_len + index);
     let (agent, path) = text.split_at(end);
     if scheme_len == 0 && !agent.contains([':', '.']) {
@@ -214,8 +214,7 @@ fn curl_command(
 
 /// Capitalises each word of a header name.
 fn canonical_header_name(name: &str) -> String {
-    let capitalize = |capitalize: &str| {
-        let mut letters = capitalize.chars();
+    let capitalize = |word: &str| { let mut letters = word.chars();
         letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
     };
     name.split('-').map(capitalize).collect::<Vec<_>>().join("-")

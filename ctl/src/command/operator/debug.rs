@@ -155,7 +155,7 @@ fn parse_options(args: &Args) -> Result<CaptureOptions, Failure> {
     let parse_duration = |name: &str, text: &str| {
         let parsed = nomadd_model::Duration::parse(text)
             .ok()
-            .filter(|parse_duration| parse_duration.0 > 0)
+            .filter(|duration| duration.0 > 0)
             .map(nomadd_model::Duration::to_std);
         parsed
             .ok_or_else(|| Failure::new(format!("Error parsing {name}: {text:?} is not a duration such as 30s or 2m")))

@@ -123,12 +123,12 @@ async fn render(request: &Request, source: &mut ApiDataSource<'_>) -> Result<Ren
             }
         }
         for path in &rendered.files {
-            let content = || {
+            let read_content = || {
                 input::read_file(path, MAX_TEMPLATE_BYTES)
                     .map(Bytes)
                     .map_err(|error| format!("cannot read {path:?}: {error}"))
             };
-            inputs.files.entry(path.clone()).or_insert_with(content);
+            inputs.files.entry(path.clone()).or_insert_with(read_content);
         }
         if inputs.data.len() + inputs.files.len() == previous_input_count {
             return Ok(rendered);

@@ -111,7 +111,7 @@ pub fn lifecycle_hook(view: &AllocationView, task: &str) -> String {
     let groups = view.job["TaskGroups"].as_array().map(Vec::as_slice).unwrap_or_default();
     let group = groups.iter().find(|group| group["Name"] == view.allocation.task_group.as_str());
     let tasks = group.and_then(|group| group["Tasks"].as_array()).map(Vec::as_slice).unwrap_or_default();
-    let found = tasks.iter().find(|found| found["Name"] == task);
+    let found = tasks.iter().find(|candidate| candidate["Name"] == task);
     let Some(Value::Object(lifecycle)) = found.map(|task| &task["Lifecycle"]) else { return String::new() };
     let hook = lifecycle.get("Hook").and_then(Value::as_str).unwrap_or_default();
     let sidecar = lifecycle.get("Sidecar").and_then(Value::as_bool).unwrap_or_default();

@@ -91,9 +91,7 @@ pub async fn run(args: &Args, tail_lines: Option<usize>, resolved: &ResolvedJob,
     if !args.follow || allocation_nodes.is_empty() && is_dead(resolved).await {
         return match open_errors.len() + interrupted_streams {
             0 => Ok(0),
-            interrupted_streams => {
-                Err(Failure::new(format!("{interrupted_streams} of {count} journals could not be read completely")))
-            }
+            failed_count => { Err(Failure::new(format!("{failed_count} of {count} journals could not be read completely"))) }
         };
     }
     let mut followed_nodes = BTreeSet::new();

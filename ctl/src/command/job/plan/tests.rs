@@ -82,7 +82,7 @@ fn unplaceable_allocations_count_as_a_change() {
         ("Added", "Place", 1),
         ("Edited", "Place", 1),
         ("Edited", "InPlaceUpdate", 0),
-        // The job is already waiting, so running it again changes nothing.
+        // The job is unchanged and already waiting for placement, so running it again changes nothing.
         ("None", "Place", 0),
     ] {
         let response: JobPlanResponse = serde_json::from_value(serde_json::json!({

@@ -46,8 +46,8 @@ pub fn format_details(view: &JobView, options: Options, context: &Context, now: 
             && (evaluation.waiting_groups.is_empty() || !evaluation.failed_tg_allocs.is_empty())
     });
     let failed_evals = view.evaluations.iter().filter(|evaluation| !evaluation.failed_tg_allocs.is_empty());
-    if let (true, Some(failed_evals)) = (is_blocked, failed_evals.max_by_key(|evaluation| evaluation.create_index)) {
-        parts.push(section("Placement Failure", format_placement_failures(failed_evals)));
+    if let (true, Some(latest_failure)) = (is_blocked, failed_evals.max_by_key(|evaluation| evaluation.create_index)) {
+        parts.push(section("Placement Failure", format_placement_failures(latest_failure)));
     }
     if let Some(table) = format_rescheduling(view, id_length, now) {
         parts.push(section("Future Rescheduling Attempts", table));

@@ -23,12 +23,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let input = arguments::exactly_one(&args.input, "<input>", "node pool apply")?;
     let (name, text) =
         specfile::read(input).map_err(|error| Failure::new(format!("Failed to read input {input}: {error}")))?;
-    let pool = if args.json || specfile::is_api_json(&text) {
+    let parsed = if args.json || specfile::is_api_json(&text) {
         specfile::parse_api_json(&name, &text, NodePool::FIELDS)?
     } else {
         from_fields(Fields::parse(&name, &text)?)?
     };
-    let pool: NodePool = pool;
+    let pool: NodePool = parsed;
     let to_failure = |error: nomadd_api::ApiError| Failure::request("applying node pool", &error);
     let request = Request::put("/v1/node/pools").json(&pool).map_err(to_failure)?;
     context.client.bytes(request).await.map_err(to_failure)?;

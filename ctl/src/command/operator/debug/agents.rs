@@ -72,22 +72,22 @@ fn string_or_empty(value: &Value) -> String {
 }
 
 fn parse_members(response: &Value) -> Vec<Member> {
-    let member = |member: &Value| Member {
+    let parse_member = |member: &Value| Member {
         name: string_or_empty(&member["Name"]),
         id: string_or_empty(&member["Tags"]["id"]),
         status: string_or_empty(&member["Status"]),
         region: string_or_empty(&member["Tags"]["region"]),
     };
-    response["Members"].as_array().into_iter().flatten().map(member).collect()
+    response["Members"].as_array().into_iter().flatten().map(parse_member).collect()
 }
 
 fn parse_nodes(response: &Value) -> Vec<Node> {
-    let node = |node: &Value| Node {
+    let parse_node = |node: &Value| Node {
         id: string_or_empty(&node["ID"]),
         class: string_or_empty(&node["NodeClass"]),
         status: string_or_empty(&node["Status"]),
     };
-    response.as_array().into_iter().flatten().map(node).collect()
+    response.as_array().into_iter().flatten().map(parse_node).collect()
 }
 
 fn select_servers(targets: &mut Targets, members: &[Member], selector: &str, region: &str) -> Result<(), Failure> {

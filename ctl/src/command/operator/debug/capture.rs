@@ -333,10 +333,9 @@ impl Capture {
             Ok(Ok(response)) => self.save_json(file, response.value),
             Ok(Err(error)) if let Some(health) = unhealthy_report(&error) => self.save_json(file, health),
             result => {
-                let request_line: Vec<String> =
-                    parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                let query_pairs: Vec<String> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 let request_line =
-                    format!("GET {path}{}{}", if request_line.is_empty() { "" } else { "?" }, request_line.join("&"));
+                    format!("GET {path}{}{}", if query_pairs.is_empty() { "" } else { "?" }, query_pairs.join("&"));
                 self.record_failed_request(
                     file,
                     &request_line,

@@ -15,7 +15,7 @@ pub(super) struct CaptureDir {
     _temporary: Option<TempDir>,
 }
 
-/// A write error and its path.
+/// A write error, with the path that failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {error}", .path.display())]
 pub(super) struct WriteError {

@@ -108,7 +108,7 @@ Recent Events:";
         "Received    Task received by client",
     ];
     assert!(
-        lines.iter().zip(suffixes).all(|(line, suffixes)| line.ends_with(suffixes)) && lines.len() == 3,
+        lines.iter().zip(suffixes).all(|(line, suffix)| line.ends_with(suffix)) && lines.len() == 3,
         "{events}"
     );
 }
