@@ -113,12 +113,9 @@ const DEFAULT_ADDRESS: &str = "http://127.0.0.1:4646";
 impl GlobalFlags {
     /// Collects the TLS flags. Empty values count as unset.
     fn tls(&self) -> TlsSettings {
-        let file = |file: &Option<String>| file.as_ref().filter(|file| !file.is_empty()).map(PathBuf::from);
+        let to_path = |flag: &Option<String>| flag.as_ref().filter(|text| !text.is_empty()).map(PathBuf::from);
         TlsSettings {
-            ca_cert: file(&self.ca_cert),
-            ca_path: file(&self.ca_path),
-            client_cert: file(&self.client_cert),
-            client_key: file(&self.client_key),
+            ca_cert: to_path(&self.ca_cert), ca_path: to_path(&self.ca_path), client_cert: to_path(&self.client_cert), client_key: to_path(&self.client_key),
             server_name: self.tls_server_name.clone().filter(|name| !name.is_empty()),
             verification: if self.tls_skip_verify { Verification::Skipped } else { Verification::Full },
         }

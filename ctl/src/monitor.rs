@@ -1,7 +1,7 @@
 //! Monitors an evaluation and the deployment that it starts, and prints each change.
 //!
-//! `follow_evaluation` follows the chain of evaluations and then the deployment, and returns the exit code. `deployment` is
-//! also used on its own.
+//! `follow_evaluation` follows the chain of evaluations and then the deployment, and returns the exit code.
+//! `follow_deployment` is also used on its own.
 
 mod deployment;
 pub mod retry;
@@ -48,7 +48,7 @@ pub async fn follow_evaluation(context: &Context, id: &str, length: IdLength) ->
     watch(context, id, length).await.map(MonitorResult::exit_code)
 }
 
-/// Like [`evaluation`], but returns the detailed result.
+/// Like [`follow_evaluation`], but returns the detailed result.
 pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<MonitorResult, Failure> {
     let mut id = id.to_owned();
     loop {
@@ -87,7 +87,7 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
     }
 }
 
-/// Monitors one evaluation until it is terminal.
+/// Monitors one evaluation until it is terminal. Returns it, and whether some allocations could not be placed.
 async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Evaluation, bool), Failure> {
     let mut printed = PrintedState::default();
     let mut index = 0;
@@ -223,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    fn follow_evaluation(status: &str, deployment: &str) -> Evaluation {
+    fn evaluation(status: &str, deployment: &str) -> Evaluation {
         serde_json::from_value(json!({"ID": "774ec9a0-0000-0000-0000-000000000000", "JobID": "web", "Status": status,
             "CreateIndex": 10, "DeploymentID": deployment}))
         .unwrap()
@@ -242,7 +242,7 @@ mod tests {
         let short = IdLength::Short;
         let updates =
             [allocation("01d10cc4", 11, "pending", ""), allocation("9404ea8f", 5, "running", "Tasks are running")];
-        let lines = printed.update(&follow_evaluation("pending", ""), &updates, short);
+        let lines = printed.update(&evaluation("pending", ""), &updates, short);
         assert_eq!(
             lines,
             [
@@ -252,7 +252,7 @@ mod tests {
             ]
         );
         let updates = [allocation("01d10cc4", 11, "running", "Tasks are running"), updates[1].clone()];
-        let done = follow_evaluation("complete", "042095bf-0000-0000-0000-000000000000");
+        let done = evaluation("complete", "042095bf-0000-0000-0000-000000000000");
         assert_eq!(
             printed.update(&done, &updates, short),
             [

@@ -238,9 +238,9 @@ impl Fields {
     /// Rejects any key that was not taken.
     pub fn finish(self) -> Result<(), Failure> {
         let Some((key, entry)) = self.entries.first_key_value() else { return Ok(()) };
-        let known = || self.known_keys.iter().copied();
-        let suggestion = nomadd_text::nearest(&snake_case(key), known())
-            .or_else(|| known().find(|known| key.len() > 3 && known.starts_with(key.as_str())));
+        let known_keys = || self.known_keys.iter().copied();
+        let suggestion = nomadd_text::nearest(&snake_case(key), known_keys())
+            .or_else(|| known_keys().find(|known| key.len() > 3 && known.starts_with(key.as_str())));
         let hint = match suggestion {
             Some(known) => format!("; did you mean {known:?}?"),
             None => format!("; the keys are {}", self.known_keys.join(", ")),

@@ -161,8 +161,8 @@ pub fn printable(text: &str) -> String {
 
 /// Like [`printable`], but keeps line breaks and tabs. For messages that span several lines.
 pub fn printable_lines(text: &str) -> String {
-    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
-    text.replace("\r\n", "\n").split('\n').map(line).collect::<Vec<_>>().join("\n")
+    let escape_line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
+    text.replace("\r\n", "\n").split('\n').map(escape_line).collect::<Vec<_>>().join("\n")
 }
 
 /// Quotes an argument of a suggested command if a shell would interpret it.

@@ -69,7 +69,7 @@ async fn page_path(id: &str, context: &Context) -> Result<String, Failure> {
     found.matches.retain(|kind, ids| matches!(kind.as_str(), "jobs" | "allocs" | "nodes") && has_matches(ids));
     let kind = if found.matches.is_empty() { "jobs" } else { status::select_kind(&found, id)? };
     let ids = found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
-    let id = ids.iter().find(|found| *found == id).or(ids.first()).map_or(id, String::as_str);
+    let id = ids.iter().find(|candidate| *candidate == id).or(ids.first()).map_or(id, String::as_str);
     Ok(match (kind, context.namespace()) {
         ("allocs", _) => format!("/allocations/{id}"),
         ("nodes", _) => format!("/clients/{id}"),

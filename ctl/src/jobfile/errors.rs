@@ -24,7 +24,7 @@ impl JobFile {
         let task_errors =
             parse_task_errors(errors, |name| groups.iter().any(|group| group.name.as_deref() == Some(name)));
         let located = locate(Source { name, text: &submission.source }, &task_errors);
-        located.0.iter().map(|fault| format!("\n{fault}")).collect()
+        located.0.iter().map(|error| format!("\n{error}")).collect()
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
             \t* Task group b validation failed: 1 error occurred:\n\t* Task u validation failed: 1 error occurred:\n\
             \t* driver \"dokcer\" is not known; did you mean \"docker\"?\n\n\n\n\n\n";
         let found = parse_task_errors(errors, |name| ["a", "b"].contains(&name));
-        let locations: Vec<_> = found.iter().map(|fault| (fault.group, fault.task, fault.path.join("."))).collect();
+        let locations: Vec<_> = found.iter().map(|error| (error.group, error.task, error.path.join("."))).collect();
         assert_eq!(locations, [("a", "t", "config.mount.syze".to_owned()), ("b", "u", "driver".to_owned())]);
         assert_eq!(found[1].message, "driver \"dokcer\" is not known; did you mean \"docker\"?");
     }

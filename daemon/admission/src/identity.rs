@@ -1,4 +1,4 @@
-//! Validates a task's `identity`, `vault` and `check_secret` blocks, and adds the identity that `vault` implies.
+//! Validates a task's `identity`, `vault` and `secret` blocks, and adds the identity that `vault` implies.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Validates a group's volumes, its tasks' volume mounts, and `check_csi_plugin` blocks.
+//! Validates a group's volumes, its tasks' volume mounts, and `csi_plugin` blocks.
 
 use std::path::Path;
 

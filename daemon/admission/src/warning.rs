@@ -50,9 +50,9 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
 
 /// Whether tasks may use more memory than they reserve, in the job's node pool.
 fn is_oversubscription_enabled(job: &Job, context: &AdmissionContext<'_>) -> bool {
-    let pool_setting = context.scope.node_pool(&job.node_pool);
-    let pool_setting = pool_setting.and_then(|pool| pool.scheduler_configuration.as_ref());
-    let pool_setting = pool_setting.and_then(|configuration| configuration.memory_oversubscription_enabled);
+    let pool = context.scope.node_pool(&job.node_pool);
+    let pool_scheduler = pool.and_then(|pool| pool.scheduler_configuration.as_ref());
+    let pool_setting = pool_scheduler.and_then(|configuration| configuration.memory_oversubscription_enabled);
     pool_setting.unwrap_or(context.scheduler.memory_oversubscription_enabled)
 }
 

@@ -70,7 +70,7 @@ impl Client {
         self.value(request.json(&CSIVolumesRequest { volumes: vec![volume], warnings: String::new() })?).await
     }
 
-    /// Removes a volume's registration and keeps its data. `force` also drops the claims of ended allocations.
+    /// Removes a volume's registration and keeps its data. `force` also drops the claims of terminal allocations.
     pub async fn deregister_csi_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
         self.execute(Request::delete(route(id, "")).query("force", true_or_empty(force))).await
     }
@@ -80,8 +80,8 @@ impl Client {
         self.execute(with_secrets(Request::delete(route(id, "/delete")), secrets)).await
     }
 
-    /// Releases the claims that ended allocations of a node have on a volume. `force` does not wait for the node to confirm
-    /// that it has unmounted the volume.
+    /// Releases the claims that a node's terminal allocations have on a volume. `force` does not wait for the node to
+    /// confirm that it has unmounted the volume.
     pub async fn detach_csi_volume(&self, id: &str, node_id: &str, force: bool) -> Result<(), ApiError> {
         self.execute(Request::delete(route(id, "/detach")).query("node", node_id).query("force", true_or_empty(force)))
             .await

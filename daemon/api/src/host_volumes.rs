@@ -44,7 +44,7 @@ impl Client {
         Ok(self.list(Request::get("/v1/volumes/claims")).await?.value)
     }
 
-    /// Deletes such a claim, so that the group may be placed on another volume.
+    /// Deletes a claim on a sticky host volume, so that the group may be placed on another volume.
     pub async fn delete_host_volume_claim(&self, id: &str) -> Result<(), ApiError> {
         self.execute(Request::delete(format!("/v1/volumes/claim/{}", encode_path_segment(id)))).await
     }

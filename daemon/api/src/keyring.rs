@@ -5,7 +5,7 @@ use nomadd_model::ExportedRootKey;
 use crate::{ApiError, Client, Request};
 
 impl Client {
-    /// All root keys in the clear.
+    /// Exports all root keys in plaintext.
     pub async fn export_root_keys(&self) -> Result<Vec<ExportedRootKey>, ApiError> {
         Ok(self.list(Request::get("/v1/operator/keyring/export")).await?.value)
     }

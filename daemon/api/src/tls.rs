@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 use crate::client::Stream;
 use crate::error::io_reason;
 
-/// The settings of TLS; none of them is needed for an agent whose certificate the system trusts.
+/// The TLS settings. None is needed for an agent whose certificate the system trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
     /// PEM file of the CA (`-ca-cert`, `NOMAD_CACERT`).

@@ -64,7 +64,7 @@ impl Authority {
             ..self.trusting_settings()
         }
     }
-    /// Starts a server. If `clients` is set, it requires a client certificate from that CA.
+    /// Starts a server. If `client_ca` is set, it requires a client certificate from that CA.
     async fn serve(&self, name: &str, clients: Option<&Self>) -> String {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder =
@@ -197,8 +197,8 @@ async fn presents_the_client_certificate_or_reports_that_one_is_required() {
     let other_ca = Authority::new();
     other_ca.sign("cli", &["cli.global.nomad"], Validity::Valid);
     let foreign = TlsSettings { ca_cert: authority.trusting_settings().ca_cert, ..other_ca.with_client_cert("cli") };
-    let foreign = get_from(&address, &foreign).await.unwrap_err();
-    assert!(foreign.contains("remote error: tls: ") && foreign.contains("-client-cert"), "{foreign}");
+    let foreign_cert_error = get_from(&address, &foreign).await.unwrap_err();
+    assert!(foreign_cert_error.contains("remote error: tls: ") && foreign_cert_error.contains("-client-cert"), "{foreign_cert_error}");
 }
 
 #[tokio::test]

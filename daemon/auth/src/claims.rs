@@ -25,7 +25,7 @@ impl MappedClaims {
             if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) }.filter(|value| !value.is_null())
         };
         let to_text = |name: &str, value: &Value| match value {
-            Value::String(to_text) => Ok(to_text.clone()),
+            Value::String(text) => Ok(text.clone()),
             Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
             _ => Err(Error::Rejected(format!("claim {name:?} cannot be converted to a string"))),
         };

@@ -183,7 +183,7 @@ impl Scope<'_> {
         Some(cause.to_owned())
     }
 
-    /// `name` is what follows `NOMAD_`.
+    /// Why a `NOMAD_` variable will not be resolved; `None` if it will. `name` is what follows the prefix.
     fn unresolved_builtin(&self, name: &str) -> Option<String> {
         if GROUP_VARIABLES.contains(&name) {
             return None;

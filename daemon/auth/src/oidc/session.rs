@@ -49,8 +49,8 @@ impl Session {
             let tag = URL_SAFE_NO_PAD.decode(tag).unwrap_or_default();
             hmac::verify(&binding.hmac_key(), &binding.message("state", id), &tag).is_ok()
         });
-        let expires = verified.and_then(|(id, _)| Some((id, id.split_once('.')?.0.parse().ok()?)));
-        match expires {
+        let id_and_expiry = verified.and_then(|(id, _)| Some((id, id.split_once('.')?.0.parse().ok()?)));
+        match id_and_expiry {
             Some((id, expires)) if now < Time(expires) => Ok(binding.derive_session(id)),
             Some(_) => Err(Error::Rejected("the sign-in took more than 10 minutes: start it again".into())),
             None => Err(Error::Rejected(

@@ -332,8 +332,8 @@ fn is_root() -> bool {
 }
 
 fn entry_owner<R: Read>(entry: &tar::Entry<'_, R>) -> Option<(Uid, Gid)> {
-    let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
-    Some((Uid::from_raw(id(entry.header().uid())?), Gid::from_raw(id(entry.header().gid())?)))
+    let valid_id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
+    Some((Uid::from_raw(valid_id(entry.header().uid())?), Gid::from_raw(valid_id(entry.header().gid())?)))
 }
 
 /// Reads a name that does not fit into the tar header.

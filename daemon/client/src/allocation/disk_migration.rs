@@ -44,7 +44,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The last delay before a download is retried. It is long enough for the other agent to restart.
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
-/// How many allocations that never started are searched backwards for the files.
+/// The maximum length of a chain of allocations that never started, which is followed backwards to find the files.
 pub const MAX_PREDECESSORS: usize = 16;
 /// The prefix of the error with which a server reports an unreachable node. It crosses HTTP, so it has no type.
 const NO_PATH_PREFIX: &str = "No path to node";
@@ -140,7 +140,7 @@ pub async fn fetch(context: &Arc<Context>, mut params: MigrationParams) -> Resul
     let mut chain_length = 1;
     loop {
         match download(context, &params).await {
-            // It was stopped before it got the files, as when its node was also drained.
+            // The previous allocation was stopped before it got the files, as when its node was also drained.
             Err(MigrationError::OnPredecessor(predecessor)) if chain_length < MAX_PREDECESSORS => {
                 (params.previous, chain_length) = (predecessor, chain_length + 1);
                 continue;
@@ -161,13 +161,13 @@ async fn download(context: &Arc<Context>, params: &MigrationParams) -> Result<Al
     let mut result = request_snapshot(context, params, params.previous).await;
     let is_not_found = result.as_ref().is_err_and(MigrationError::is_not_found);
     if let Some(predecessor) = predecessor.filter(|_| is_not_found) {
-        // Its node was lost before it received that allocation, and has come back.
+        // The node was lost before it received the previous allocation, and has come back.
         result = request_snapshot(context, params, predecessor).await;
     }
     let response = result?;
     let (root, tasks, max_bytes) = (staging.root().to_owned(), params.tasks.clone(), params.max_bytes);
     consume_body(response.into_body(), &context.import_pool, move |stream| {
-        // An interrupted attempt may have left it.
+        // An interrupted attempt may have left the staging directory behind.
         let _best_effort = std::fs::remove_dir_all(&root);
         // Other local users must not read or change the files during the download.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root);

@@ -75,12 +75,12 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
     let key =
         certificate::read(&ca_key_file).map_err(|error| Failure::new(format!("Error reading CA key: {error}")))?;
 
-    // Agents always verify a name under "nomad". It has only the certificate's own region, so it is not valid in
-    // another.
+    // Agents always verify a name that ends in "nomad", whatever the domain. The name has only the certificate's own
+    // region, so the certificate is not valid in another.
     let agent_name = format!("{role}.{region}.nomad");
     let mut dns_names: Vec<String> =
-        args.additional_dnsname.iter().map(|common_name| common_name.trim().to_owned()).collect();
-    dns_names.retain(|common_name| !common_name.is_empty());
+        args.additional_dnsname.iter().map(|name| name.trim().to_owned()).collect();
+    dns_names.retain(|name| !name.is_empty());
     let common_name = format!("{role}.{region}.{domain}");
     dns_names.push(common_name.clone());
     if common_name != agent_name {

@@ -3,7 +3,7 @@
 use nomadd_model::{Service, Task, TaskGroup};
 use serde_json::Value;
 
-/// How a string is interpolated, where that differs.
+/// The interpolation rules that apply to a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FieldKind {
     Standard,

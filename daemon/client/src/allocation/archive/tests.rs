@@ -95,20 +95,17 @@ fn a_file_deleted_during_packing_fails_the_stream() {
     const HEADER: usize = 512;
     let test_dir = TempDir::new("vanishing");
     let create_data_dir = |name: &str| {
-        let create_data_dir = new_directory(&test_dir, name).join("alloc/data");
-        fs::create_dir_all(&create_data_dir).unwrap();
+        let data_dir = new_directory(&test_dir, name).join("alloc/data");
+        fs::create_dir_all(&data_dir).unwrap();
         for file in ["a", "b"] {
-            fs::write(create_data_dir.join(file), file).unwrap();
-        }
-        create_data_dir
-    };
+            fs::write(data_dir.join(file), file).unwrap(); } data_dir };
     let (removed_directory, removed_files) = (create_data_dir("whole"), create_data_dir("parts"));
-    let interference = InterferingWriter(HEADER, Some(|| fs::remove_dir_all(&removed_directory).unwrap()));
-    assert!(pack(&test_dir.path().join("whole"), &tasks(), interference).is_err());
+    let writer = InterferingWriter(HEADER, Some(|| fs::remove_dir_all(&removed_directory).unwrap()));
+    assert!(pack(&test_dir.path().join("whole"), &tasks(), writer).is_err());
     // The first file is already open by then.
     let interference = || ["a", "b"].into_iter().for_each(|file| fs::remove_file(removed_files.join(file)).unwrap());
-    let interference = InterferingWriter(2 * HEADER, Some(interference));
-    assert!(pack(&test_dir.path().join("parts"), &tasks(), interference).is_err());
+    let writer = InterferingWriter(2 * HEADER, Some(interference));
+    assert!(pack(&test_dir.path().join("parts"), &tasks(), writer).is_err());
 }
 
 /// A reader that fails like an interrupted connection.
