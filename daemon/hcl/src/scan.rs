@@ -289,7 +289,7 @@ impl Scanner<'_> {
                 let last = self
                     .directives
                     .last()
-                    .filter(|(offset, open_keyword, _)| *offset == depth && *open_keyword == opener);
+                    .filter(|(open_depth, open_keyword, _)| *open_depth == depth && *open_keyword == opener);
                 if last.is_none() {
                     let detail = format!("This %{{ {keyword} }} has no matching %{{ {opener} }}.");
                     return Err(Problem::new(

@@ -95,7 +95,7 @@ impl<'a> File<'a> {
         (line, columns_before + self.text.get(scan_start..offset).unwrap_or_default().graphemes(true).count() + 1)
     }
 
-    /// The text of a line, without its end.
+    /// The text of a line, without its line ending.
     pub fn line(&self, line: usize) -> &'a str {
         let start = self.lines().starts.get(line.wrapping_sub(1)).map_or(0, |start| *start as usize);
         let rest = self.text.get(start..).unwrap_or_default();

@@ -46,13 +46,9 @@ pub async fn query<T>(
         let watcher = server.watch(keys.iter().cloned());
         let (index, value) = read()?;
         if index > min_index || Instant::now() >= deadline {
-            return Ok((meta(index), value));
-        }
-        let wait = async move {
+            return Ok((meta(index), value)); } let changed = async move {
             // After a timeout, the next iteration returns the current data.
-            let _timed_out = tokio::time::timeout_at(deadline, watcher.changed()).await;
-        };
-        req.wait_or_park(deadline, wait).await;
+            let _timed_out = tokio::time::timeout_at(deadline, watcher.changed()).await; }; req.wait_or_park(deadline, changed).await;
     }
 }
 
@@ -91,11 +87,8 @@ pub async fn scan_query<T: Send + 'static>(
         // Do not pin an old state while waiting.
         drop((state, value));
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
-        let wait = async move {
-            wait_for_round(&server, &cache, tables, scanned_at, deadline).await;
-            tokio::time::sleep_until(next_scan.min(deadline)).await;
-        };
-        req.wait_or_park(deadline, wait).await;
+        let changed = async move { wait_for_round(&server, &cache, tables, scanned_at, deadline).await;
+            tokio::time::sleep_until(next_scan.min(deadline)).await; }; req.wait_or_park(deadline, changed).await;
     }
 }
 
@@ -108,7 +101,7 @@ fn deadline(app: &App, req: &ApiRequest, wait: Duration) -> Instant {
 /// Waits until one of the tables is newer than the caller's index. Returns the highest index of the tables, and the
 /// state.
 ///
-/// With many watchers, wake-ups are throttled into rounds.
+/// With many watchers, wake-ups are batched into periodic rounds (see `watch_throttle`).
 pub async fn wait_for_change(
     app: &App,
     req: &ApiRequest,

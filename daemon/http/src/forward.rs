@@ -251,8 +251,7 @@ async fn deliver(
         };
         let reason = match peer {
             Ok(Peer::Local) => {
-                let upgrade = client_upgrade;
-                if let Some(upgrade) = upgrade {
+                if let Some(upgrade) = client_upgrade {
                     request.extensions_mut().insert(upgrade);
                 }
                 return Ok(Dispatched::Local(request));

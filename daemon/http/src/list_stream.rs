@@ -34,7 +34,7 @@ impl Format {
     pub(crate) fn from_pretty(pretty: bool) -> Self {
         if pretty { Self::Pretty } else { Self::Compact }
     }
-    /// Serializes one entry, indented for its place in the list.
+    /// Serializes one entry, indented as an element of the list.
     pub(crate) fn serialize_entry(self, entry: &impl Serialize) -> serde_json::Result<Vec<u8>> {
         let text = response::serialize(entry, self == Self::Pretty)?;
         Ok(match self {

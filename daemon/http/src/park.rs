@@ -2,7 +2,7 @@
 //! replayed from the start when that completes.
 //!
 //! A connection with a request in flight holds 24 KiB of buffers and the request's future; a parked one holds a tenth
-//! of that. `blocking` offers the future to wait for, and the connection's task then drops the HTTP state.
+//! of that. `blocking` supplies the future to wait for, and the connection's task then drops the HTTP state.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -116,7 +116,7 @@ impl Parking {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the request offered for parking, once all earlier responses are flushed.
+    /// Takes the request that is waiting to be parked, once all earlier responses are flushed.
     fn take(&self) -> Option<ParkedRequest> {
         if self.unflushed.load(Ordering::Relaxed) { None } else { self.state().offered.take() }
     }

@@ -74,7 +74,7 @@ static ROUTE_INDEX: LazyLock<RouteIndex> = LazyLock::new(|| {
     index
 });
 
-/// Every path of the UI has the same key, since its second segment is free.
+/// All paths of the UI have the same key, since their second segment is arbitrary.
 fn index_key<'a>(first: Option<&'a str>, second: Option<&'a str>) -> (&'a str, &'a str) {
     (first.unwrap_or_default(), second.filter(|_| first != Some("ui")).unwrap_or_default())
 }
@@ -84,7 +84,7 @@ pub(crate) fn is_action(raw: &str) -> bool {
     raw.starts_with("/v1/job/") && raw.ends_with("/action")
 }
 
-/// The first route that matches. `path` is `raw` with its percent escapes decoded.
+/// The first route that matches. `path` is `raw_path` with its percent escapes decoded.
 fn find<'a>(raw: &str, path: &'a str) -> Option<(&'static Route, Captures<'a>)> {
     let segments = Segments::new(raw, path)?;
     let candidates = ROUTE_INDEX.get(&index_key(segments.get(0), segments.get(1)))?;

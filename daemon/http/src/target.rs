@@ -71,7 +71,7 @@ pub enum Target<'a> {
     Region(&'a str),
 }
 
-/// Chooses the target of a request that reached an agent with this role in `region`.
+/// Chooses the target of a request that reached an agent with this role in the local region.
 pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, region: &str) -> Target<'a> {
     let is_client = role == AgentRole::Client;
     // A forwarded request reaches a client-only agent only from a server, and is meant for this node.

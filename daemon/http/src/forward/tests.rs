@@ -103,9 +103,7 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
             let mut stream = TokioIo::new(upgraded.await.unwrap());
-            let mut output = [0; 4];
-            stream.read_exact(&mut output).await.unwrap();
-            stream.write_all(&output).await.unwrap();
+            let mut buf = [0; 4]; stream.read_exact(&mut buf).await.unwrap(); stream.write_all(&buf).await.unwrap();
         });
         let mut response = Response::new(Full::default());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

@@ -44,11 +44,11 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
         let key = blocking::cache_key("allocations", req.authorization.cache_key, &req.parameters);
         // Scanning a million allocations is slow, so it runs off the reactor and once for all identical requests.
-        let selection = app.cache.scan_pool.run(move || {
+        let scan = app.cache.scan_pool.run(move || {
             let selection = selector.select_cached(&cache.allocations, &key, index, &state);
             (state, selection)
         });
-        let (state, selection) = selection.await.map_err(ApiError::internal)?;
+        let (state, selection) = scan.await.map_err(ApiError::internal)?;
         let Selection { ids, next_token } = selection?;
         meta.next_token = next_token;
         return response::for_read_bytes(&meta, stream_stubs(&app.runtime.tasks, state, ids, format, parts));

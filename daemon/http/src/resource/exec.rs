@@ -85,7 +85,7 @@ async fn open_session(
     app: &App,
     mut req: ApiRequest,
     id: String,
-    command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, ApiError> + Send + 'static,
+    resolve_command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, ApiError> + Send + 'static,
 ) -> ApiResult {
     app.check_region(req.text("region"))?;
     let (app, task, secret) =
@@ -101,7 +101,7 @@ async fn open_session(
         let client = app.client_for_allocation(&id)?.clone();
         let local_id = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
         let id = local_id.ok_or_else(|| ApiError::unknown_allocation(&id))?;
-        let command = command(&client, id, &task)?;
+        let command = resolve_command(&client, id, &task)?;
         Ok(Session { client, id, task, command, terminal, guard })
     };
     let upgrade = req.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME_BYTES));
@@ -197,14 +197,14 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         drop(sender);
         control.wait().await.exit_code
     };
-    let sent = async {
+    let send_output = async {
         while let Some(frame) = output.recv().await {
             send(&mut to_client, &frame).await?;
         }
         Ok::<_, axum::Error>(())
     };
     let finished = async {
-        let (code, sent) = tokio::join!(read_output, sent);
+        let (code, sent) = tokio::join!(read_output, send_output);
         sent?;
         // As in Nomad, the last frame waits until the client closes stdin. A terminal never does.
         if !has_terminal {

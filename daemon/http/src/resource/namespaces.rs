@@ -12,7 +12,7 @@ use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
-/// `/v1/namespaces`: list, and write as Nomad's clients do.
+/// `/v1/namespaces`: list, and write, because Nomad's clients also send writes to this path.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return write(app, req, None).await;

@@ -22,7 +22,7 @@ use crate::{blocking, ids};
 /// The providers that a request selects, and the form of the response.
 #[derive(Clone, Copy)]
 enum ProviderSelection {
-    /// Provider nomad in Nomad's form.
+    /// Only the `nomad` provider, in Nomad's response format.
     Compatible,
     /// These providers, with health.
     Detailed(&'static [Provider]),

@@ -10,7 +10,7 @@ pub type AnyOf = &'static [Capability];
 pub enum Access {
     /// Nothing; a token is not even resolved.
     Public,
-    /// No token, or a valid one. The handler leaves out each item that the caller may not see.
+    /// No token, or a valid one. The handler omits each item that the caller may not see.
     PerItem,
     /// A management token.
     Management,
@@ -20,7 +20,7 @@ pub enum Access {
     List(AnyOf),
     /// As `List(read-job)`, and every workload identity.
     Services,
-    /// A capability in some namespace. The handler checks the one that it reads from the body, with `Authorization::require`.
+    /// A capability in any namespace. The handler checks the namespace in the body, with `Authorization::require`.
     InBody(AnyOf),
     /// A capability in the namespace of the object that the path names.
     OnObject(Object, AnyOf),

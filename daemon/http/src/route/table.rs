@@ -16,9 +16,9 @@ use crate::resource::{
     variables, volumes,
 };
 
-/// A row is `PATTERN: SERVED, READ RULE[, WRITE RULE[, DELETE RULE]] => |CAPTURES| HANDLER(ARGUMENTS);`, where a rule that is
-/// left out is the one before it. Each handler's future is boxed by itself, so a request takes the memory of its own handler
-/// and not of the largest.
+/// A row is `PATTERN: SERVED BY, READ RULE[, WRITE RULE[, DELETE RULE]] => |CAPTURES| HANDLER(ARGUMENTS);`, where an
+/// omitted rule is the same as the one before it. Each handler's future is boxed separately, so a request takes the
+/// memory of its own handler and not of the largest.
 macro_rules! routes {
     ($($pattern:literal: $served:ident, $($rule:expr),+ =>
         $(|$($capture:ident),+|)? $module:ident::$handler:ident($($argument:expr),*);)*) => {

@@ -83,7 +83,7 @@ impl Decoder<'_, '_> {
             }
             Kind::Duration => match value {
                 Value::Text(text) => Duration::parse(text)
-                    .map(|span| Json::from(span.as_nanos()))
+                    .map(|duration| Json::from(duration.as_nanos()))
                     .map_err(|_| type_error("a duration such as \"30s\" or \"1h10m\"")),
                 Value::Number(number) => {
                     number.to_i64().map(Json::from).ok_or_else(|| type_error("a whole number of nanoseconds"))

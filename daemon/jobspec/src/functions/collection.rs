@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Arguments, Function, FunctionError, FunctionResult, list_of_texts};
-use crate::evaluate::get_element as element_of;
+use crate::evaluate::get_element;
 use crate::number::Number;
 use crate::source::Span;
 use crate::types::unify_types;
@@ -123,7 +123,7 @@ fn flatten(a: &Arguments<'_>) -> FunctionResult {
 
 /// Element access, not a search.
 fn index(a: &Arguments<'_>) -> FunctionResult {
-    element_of(a.value(0), a.value(1), Span::default())
+    get_element(a.value(0), a.value(1), Span::default())
         .map_err(|problem| FunctionError::Call(problem.detail.trim_end_matches('.').to_owned()))
 }
 

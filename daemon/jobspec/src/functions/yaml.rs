@@ -120,15 +120,15 @@ fn decode_scalar(text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Va
 }
 
 fn parse_plain_number(text: &str) -> Option<Number> {
-    let radix = |digits: &str, radix| i64::from_str_radix(digits, radix).ok().map(Number::from);
+    let parse_radix = |digits: &str, radix| i64::from_str_radix(digits, radix).ok().map(Number::from);
     if let Some(digits) = text.strip_prefix("0x") {
-        return radix(digits, 16);
+        return parse_radix(digits, 16);
     }
     if let Some(digits) = text.strip_prefix("0o") {
-        return radix(digits, 8);
+        return parse_radix(digits, 8);
     }
     if let Some(digits) = text.strip_prefix("0b") {
-        return radix(digits, 2);
+        return parse_radix(digits, 2);
     }
     if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+' | '.')) {
         return None;

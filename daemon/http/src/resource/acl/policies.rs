@@ -26,7 +26,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     response::for_read(&req, &meta, &visible.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>())
 }
 
-/// `GET /v1/acl/policy/self`: those of the caller's token or workload identity; all for a management token.
+/// `GET /v1/acl/policy/self`: the policies of the caller's token or workload identity; all for a management token.
 pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     if req.authorization.acl.is_management() {
         return list(app, req).await;

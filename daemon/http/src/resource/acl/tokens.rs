@@ -15,7 +15,7 @@ use crate::page::Paging;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
-/// A token shows the current names of its roles.
+/// Roles are included because a token is returned with the current names of its roles.
 const TABLES: &[Table] = &[Table::AclTokens, Table::AclRoles];
 
 /// `PUT /v1/acl/bootstrap`.

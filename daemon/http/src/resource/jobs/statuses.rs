@@ -112,7 +112,7 @@ impl Selector {
             _ => {
                 let (jobs, next_token) = self.select(state)?;
                 let unchanged = previous.filter(|previous| *previous.jobs == jobs);
-                // The other state may be a newer one.
+                // `previous` may have been computed from a newer state.
                 let membership_index =
                     unchanged.map_or(selected_at, |previous| previous.membership_index.min(selected_at));
                 (Arc::new(jobs), next_token, membership_index)
