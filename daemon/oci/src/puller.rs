@@ -42,7 +42,8 @@ pub struct Puller {
 /// Held while an image is pulled. Stores the outcome of the last pull.
 type ImageLock = tokio::sync::Mutex<Option<PullOutcome>>;
 
-/// The result of a pull, shared with tasks that requested the image before the pull started.
+/// The result of a pull, shared with tasks that requested the image before the pull started. `started_at` is a value of
+/// `Puller::sequence`, not a time.
 #[derive(Debug)]
 struct PullOutcome {
     started_at: u64,

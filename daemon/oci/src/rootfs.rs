@@ -1,5 +1,5 @@
-//! A container's root file system: an overlay of the image's layers with a writable upper directory, or a copy of the
-//! layers on hosts without overlayfs.
+//! A container's root file system ("root" for short): an overlay of the image's layers with a writable upper directory,
+//! or a copy of the layers on hosts without overlayfs.
 //!
 //! Each root lives in `roots/ID` of the store: `record.json` (which protects the image from garbage collection),
 //! `upper`, `work` and `root`. The next agent releases roots that a killed agent left behind.

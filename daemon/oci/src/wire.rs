@@ -221,6 +221,6 @@ pub enum UnpackResponse {
 pub struct CopyRequest {
     /// The layer directories, the lowest first.
     pub layers: Vec<PathBuf>,
-    /// The destination directory, which is created.
+    /// The destination directory, which must exist.
     pub to: PathBuf,
 }

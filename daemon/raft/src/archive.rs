@@ -262,7 +262,7 @@ impl Read for BodyReader<'_, '_> {
         if self.position == self.chunk.len() && !self.at_end {
             self.position = 0;
             match self.source.read_decompressed(&mut self.scratch, &mut self.chunk) {
-                Ok(more) => self.at_end = !more,
+                Ok(has_chunk) => self.at_end = !has_chunk,
                 Err(error) => {
                     let text = error.to_string();
                     *self.error = Some(error);
@@ -296,7 +296,7 @@ pub(crate) fn read(
         (Some(error), ..) => Err(error),
         (None, Err(error), _) => Err(SnapshotError::State(error.into())),
         (None, Ok(_), Err(error)) => Err(SnapshotError::Io { operation: "read the snapshot", source: error }),
-        (None, Ok(_), Ok(more)) if more > 0 => Err(SnapshotError::Damaged(format!("{more} bytes follow its tables"))),
+        (None, Ok(_), Ok(extra)) if extra > 0 => Err(SnapshotError::Damaged(format!("{extra} bytes follow its tables"))),
         (None, Ok(state), Ok(_)) => {
             source.read_trailer()?;
             match state.command_set() {

@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn data_dir_keeps_its_id_and_rejects_a_second_process_or_another_format() {
-        let scratch = Scratch::new("folder");
+        let scratch = Scratch::new("data-dir");
         let disk = RealDisk::default();
         let (first, second) = (ServerId(nomadd_model::NodeId([1; 16])), ServerId(nomadd_model::NodeId([2; 16])));
         let directory = DataDir::open(&disk, &scratch.0, first, LockMode::Flock).unwrap();

@@ -172,14 +172,13 @@ impl Fsm {
             restore_spool: Spool::new(&snapshots),
             command_set: snapshots.command_set(),
         };
-        let work = if inline {
+        let worker = if inline {
             Worker::Inline(Arc::new(Mutex::new(applier)))
         } else {
-            let (work, queue) = mpsc::sync_channel(4);
+            let (sender, queue) = mpsc::sync_channel(4);
             std::thread::Builder::new().name("raft-apply".into()).spawn(move || applier.run(&queue))?;
-            Worker::Thread(work)
-        };
-        Ok(Self { published, snapshots, clock, inline, worker: work, _drop_guard: None })
+            Worker::Thread(sender) };
+        Ok(Self { published, snapshots, clock, inline, worker, _drop_guard: None })
     }
     /// A handle for openraft. It and its clones hold `drop_guard`.
     pub(crate) fn with_drop_guard(&self, drop_guard: tokio::sync::mpsc::Sender<()>) -> Self {
@@ -427,7 +426,7 @@ mod tests {
 
     #[tokio::test]
     async fn events_are_collected_only_with_subscribers() {
-        let directory = Scratch::new("heard");
+        let directory = Scratch::new("subscribers");
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(PublishedState::new(AppliedState::default()));
@@ -447,7 +446,7 @@ mod tests {
 
     #[test]
     fn aborted_restore_does_not_block_snapshots() {
-        let directory = Scratch::new("given-up");
+        let directory = Scratch::new("aborted-restore");
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(PublishedState::new(AppliedState::default()));

@@ -136,7 +136,7 @@ impl Raft {
             let (requests, request_receiver) = mpsc::channel(8);
             let (ready_tx, ready_rx) = oneshot::channel();
             let (shared_tx, shared_rx) = oneshot::channel();
-            let (on_exit, exit_rx) = oneshot::channel();
+            let (exit_tx, exit_rx) = oneshot::channel();
             let restore_lock = tokio::sync::Mutex::default();
             let in_flight = Arc::new(Semaphore::new((limits.max_in_flight_bytes / PERMIT_BYTES).max(1)));
             if runtime.pool.is_inline() {
@@ -146,15 +146,15 @@ impl Raft {
                 };
                 let node = async_runtime::with_seeds(runtime.seeds.clone(), node.run(ready_tx));
                 runtime.tasks.spawn(TaskKind::Background, node);
-                let on_exit = |_| OpenError::Start("the Raft task was cancelled".to_owned());
-                let recovered = ready_rx.await.map_err(on_exit)??;
+                let cancelled_error = |_| OpenError::Start("the Raft task was cancelled".to_owned());
+                let recovered = ready_rx.await.map_err(cancelled_error)??;
                 let inner = Inner { shared, space, in_flight, limits, command_set, runtime, requests, restore_lock };
                 return Ok((Self(Arc::new(inner)), recovered));
             }
             let directory = config.directory.clone();
             let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
                 run_raft_thread(config, request_receiver, shared_tx, ready_tx);
-                let _ignored = on_exit.send(());
+                let _ignored = exit_tx.send(());
             });
             let io_error =
                 |operation: &'static str, source| OpenError::Io { operation, path: directory.clone(), source };
@@ -210,7 +210,8 @@ impl Raft {
         let inner = &self.0;
         let now = inner.runtime.clock.now();
         let enabled = inner.shared.published.applied.load().state.command_set();
-        // A raise of the command set is logged before the set is used. Servers that cannot apply it halt at that entry.
+        // The command that enables a newer command set is logged before that set is used. Servers that cannot apply the
+        // set halt at that entry.
         let is_raise = matches!(command, Command::CommandSetRaise(_));
         let needed = command.required_set();
         if needed > enabled && !is_raise || needed > inner.command_set {
@@ -452,12 +453,12 @@ fn run_raft_thread(
         }
     };
     let opened = open(&config, requests);
-    let (shared, node) = match opened {
+    let (shared, build) = match opened {
         Ok((shared, build)) => (shared, build),
         Err(error) => return drop(shared_tx.send(Err(error))),
     };
     let seeds = config.runtime.seeds.clone();
-    let node = node(config);
+    let node = build(config);
     if shared_tx.send(Ok(shared)).is_ok() {
         runtime.block_on(async_runtime::with_seeds(seeds, node.run(ready_tx)));
     }
@@ -468,17 +469,17 @@ type NodeBuilder = Box<dyn FnOnce(Config) -> RaftNode>;
 fn open(config: &Config, requests: mpsc::Receiver<NodeRequest>) -> Result<(Arc<NodeShared>, NodeBuilder), OpenError> {
     let io_error = |operation| move |source| OpenError::Io { operation, path: config.directory.clone(), source };
     let lock_mode = if config.runtime.pool.is_inline() { LockMode::Unlocked } else { LockMode::Flock };
-    let directory = DataDir::open(&*config.disk, &config.directory, config.initial_id, lock_mode)?;
+    let data_dir = DataDir::open(&*config.disk, &config.directory, config.initial_id, lock_mode)?;
     let (snapshots, newest_snapshot) =
-        Snapshots::open(Arc::clone(&config.disk), &directory.snapshots, config.command_set)?;
+        Snapshots::open(Arc::clone(&config.disk), &data_dir.snapshots, config.command_set)?;
     let (snapshots, published) =
         (Arc::new(snapshots), Arc::new(PublishedState::new(newest_snapshot.unwrap_or_default())));
     let clock = config.runtime.clock.clone();
     let inline = config.runtime.pool.is_inline();
     let fsm = Fsm::start(Arc::clone(&published), Arc::clone(&snapshots), clock, inline)
         .map_err(io_error("start the apply thread for"))?;
-    let shared = Arc::new(NodeShared::new(config, directory.server_id, published, snapshots));
+    let shared = Arc::new(NodeShared::new(config, data_dir.server_id, published, snapshots));
     let node_shared = Arc::clone(&shared);
-    let build = move |config| RaftNode::new(config, directory, node_shared, fsm, requests);
+    let build = move |config| RaftNode::new(config, data_dir, node_shared, fsm, requests);
     Ok((shared, Box::new(build)))
 }

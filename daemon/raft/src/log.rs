@@ -62,7 +62,7 @@ struct LogShared {
     synced: LastSynced,
 }
 
-/// What readers see: everything appended, durable or not.
+/// What readers see: everything appended, durable or not. `previous` is the entry before `first_index`.
 #[derive(Debug)]
 struct LogView {
     /// The entries from index `cached_from` on: those that are not yet durable or not yet applied.
@@ -107,7 +107,7 @@ impl std::fmt::Debug for WriteRequest {
     }
 }
 
-/// What the log held when it was opened.
+/// What the log held when it was opened. `previous` is the entry before its first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogSummary {
     pub(crate) previous: Option<LogId>,

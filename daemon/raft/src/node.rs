@@ -126,7 +126,7 @@ impl RaftNode {
             let event = match &running {
                 Some(active) => self.supervise(active).await,
                 None => match tokio::time::timeout(backoff.next_delay(), self.requests.recv()).await {
-                    Ok(event) => NodeEvent::NodeRequest(event),
+                    Ok(request) => NodeEvent::NodeRequest(request),
                     Err(_) => NodeEvent::Retry,
                 },
             };

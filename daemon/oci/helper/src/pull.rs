@@ -346,7 +346,7 @@ impl Pull<'_> {
         }
     }
 
-    /// Awaits the registry's next step, bounded by the idle timeout.
+    /// Awaits the next chunk from the registry, for at most the idle timeout.
     async fn with_idle_timeout<T>(&self, next: impl Future<Output = T>) -> Result<T, Failure> {
         let timed_out = |_| {
             let seconds = self.idle_timeout.as_secs_f64();

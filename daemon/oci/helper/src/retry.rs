@@ -1,4 +1,4 @@
-//! The retry policy for registry requests. Pure.
+//! The retry policy for registry requests. It does no I/O.
 
 use std::time::Duration;
 

@@ -46,7 +46,7 @@ impl SpaceMonitor {
     pub fn copy(&mut self, from: &mut impl Read, to: &mut File) -> io::Result<u64> {
         let mut total = 0;
         loop {
-            // Between files the kernel shares or copies the blocks itself.
+            // If both ends are files, the kernel shares or copies the blocks itself.
             let copied = io::copy(&mut from.by_ref().take(CHECK_INTERVAL_BYTES), to)?;
             if copied == 0 {
                 return Ok(total);

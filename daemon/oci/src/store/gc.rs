@@ -1,5 +1,5 @@
 //! Image garbage collection. Removes unused names by age, or least recently used first when the layers exceed the size
-//! limit, and then the blobs and layers that no name or root refers to.
+//! limit, and then the blobs and layers that no name or container root file system refers to.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -99,7 +99,8 @@ impl Raft {
         let restore_id = self.0.runtime.seeds.seed();
         self.0.shared.published.set_prepared_restore(Some((restore_id, state)));
         let write = async {
-            // Few enough that other writes can interleave, but several so that they share a disk sync.
+            // Keep few enough chunks in flight that other writes can interleave, but several so that they share a disk
+            // sync.
             let mut in_flight = FuturesOrdered::new();
             let mut index = Err(SnapshotError::from(ProposeError::Uncertain));
             for chunk in restore::split_into_chunks(restore_id, snapshot_bytes) {

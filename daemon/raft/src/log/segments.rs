@@ -125,7 +125,7 @@ pub(crate) struct Segments {
     max_segment_bytes: u64,
     segments: VecDeque<Segment>,
     salt: u32,
-    /// Where the next batch goes.
+    /// The offset in the newest segment at which the next batch is written.
     end: u64,
     reserved: u64,
     next_batch: u64,
@@ -411,7 +411,7 @@ pub(crate) enum Change {
     },
 }
 
-/// A segment's position in the log.
+/// A segment's place in the sequence of segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentPosition {
     /// The number in its file name.
@@ -420,7 +420,7 @@ pub(crate) struct SegmentPosition {
     pub(crate) is_oldest: bool,
     /// Whether it is the newest segment, the only one whose end may be torn.
     pub(crate) is_newest: bool,
-    /// The batch that comes next, unless it is the first segment.
+    /// The expected number of its first batch. Ignored for the oldest segment.
     pub(crate) next_batch: u64,
 }
 

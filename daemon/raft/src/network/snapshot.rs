@@ -57,7 +57,7 @@ pub(super) async fn send(
     let mut waited = Duration::ZERO;
     let mut backoff = nomadd_runtime::Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
     loop {
-        let length = data.len() as u64;
+        let sent_bytes = data.len() as u64;
         let request = encode(&chunk(offset, std::mem::take(&mut data)));
         let rpc_error = |source: RpcError| PeerError::Rpc { id: peer.id, name: name.clone(), source };
         let request = request.map_err(|error| SendError::from(rpc_error(error.into()).to_openraft_error()))?;
@@ -91,7 +91,7 @@ pub(super) async fn send(
             waited = Duration::ZERO;
         } else if waited > INSTALL_TIMEOUT {
             return Err(to_streaming_error(&PeerError::TimedOut { id: peer.id, name }));
-        } else if length == 0 {
+        } else if sent_bytes == 0 {
             let delay = backoff.next_delay();
             tokio::time::sleep(delay).await;
             waited += delay;

@@ -13,9 +13,9 @@ use super::transfer::{self, Transfer};
 use super::{RESULT, disk_failure, extract, git, http, s3, sandbox};
 use crate::process::{self, Failure};
 
-/// A download that is one file.
+/// The file that a single-file download is saved to.
 pub const FILE: &str = "download";
-/// A downloaded directory, or the contents of an archive.
+/// The directory that holds a downloaded directory or the contents of an archive.
 pub const TREE: &str = "tree";
 
 /// The kind of result that a getter produced.

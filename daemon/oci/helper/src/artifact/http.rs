@@ -79,7 +79,8 @@ pub fn credentials(url: &Url) -> Option<(String, String)> {
     (!user.is_empty() || !password.is_empty()).then_some((user, password))
 }
 
-/// Follows redirects to a successful response. `headers` and the credentials of `source` are for the origin of `source`.
+/// Follows redirects to a successful response. `headers` and the credentials in `source_url` are sent only to that
+/// URL's origin.
 async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -> Result<Response, Failure> {
     let read_netrc = |home| crate::credentials::read_optional(&Path::new(&home).join(".netrc"));
     let netrc = std::env::var_os("HOME").map(read_netrc).unwrap_or_default();

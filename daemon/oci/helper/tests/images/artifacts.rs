@@ -38,7 +38,7 @@ impl TestAlloc {
             .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe_tree(self.temp_dir.path())))
     }
 
-    /// An artifact for a directory below `local_path`.
+    /// Builds an artifact whose destination is below the task's `local` directory.
     pub fn artifact(&self, source: &str, destination: &str, options: &[(&str, &str)]) -> Artifact {
         Artifact {
             source: source.to_owned(),

@@ -16,7 +16,7 @@ pub enum Response {
     Bytes(Vec<u8>),
     /// Sends a status and a body.
     Status(u16, &'static str),
-    /// Drops the connection after `after` bytes for the first `times` requests.
+    /// Drops the connection after `after_bytes` bytes for the first `times` requests.
     Disconnecting { bytes: Vec<u8>, after: usize, times: usize },
     /// Announces this many bytes and then hangs.
     Hanging(usize),

@@ -171,10 +171,7 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
         .file("two\nlines", b"x");
     let manifest = fixture.pull(&fake.add_image("odd", &single_layer_image(layer))).await.unwrap();
     sentinel.assert_unchanged();
-    let layer = fixture.image(&manifest).directories[0].clone();
-    assert_eq!(fs::read_to_string(layer.join("direct")).unwrap(), "theirs");
-    assert_eq!(fs::read_to_string(layer.join(&absolute[1..])).unwrap(), "theirs");
-    assert!(layer.join("two\nlines").is_file());
+    let layer_dir = fixture.image(&manifest).directories[0].clone(); assert_eq!(fs::read_to_string(layer_dir.join("direct")).unwrap(), "theirs"); assert_eq!(fs::read_to_string(layer_dir.join(&absolute[1..])).unwrap(), "theirs"); assert!(layer_dir.join("two\nlines").is_file());
 }
 
 #[tokio::test]

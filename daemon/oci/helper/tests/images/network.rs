@@ -222,14 +222,14 @@ async fn pulls_the_host_platform_of_a_multi_platform_image() {
     };
     fake.add_image("many", &foreign);
     let name = fake.add_image("many", &native);
-    let index = |entries: &[serde_json::Value]| {
+    let serve_index = |entries: &[serde_json::Value]| {
         let index = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json",
             "manifests": entries});
         fake.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
     };
-    index(&[entry(&foreign, "mips"), entry(&native, &host_architecture)]);
+    serve_index(&[entry(&foreign, "mips"), entry(&native, &host_architecture)]);
     assert_eq!(fixture.pull(&name).await.unwrap(), Digest::compute(&native.manifest));
-    index(&[entry(&foreign, "mips")]);
+    serve_index(&[entry(&foreign, "mips")]);
     let message = error_message(fixture.pull(&name).await);
     assert!(
         message.contains(&format!("it is built for linux/mips, but this host needs linux/{host_architecture}")),
@@ -265,7 +265,8 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
         let options = || PullOptions { force_pull, ..PullOptions::new(&name) };
         let results = futures_util::future::join_all((0..10).map(|_| fixture.pull_with(options(), |_| ()))).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
-        // The first pull started before the others were requested, so they share one more pull.
+        // The first pull started before the others were requested, so with `force_pull` they share a second one, a HEAD
+        // request.
         let manifest = format!("/v2/{repository}/manifests/1");
         assert_eq!([manifest.clone(), format!("HEAD {manifest}")].map(|path| fake.request_count(&path)), expected);
     }

@@ -246,7 +246,7 @@ async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
     let (layout, _) = build_umoci_layout(temp_dir.path());
     let registry = LocalRegistry::new(temp_dir.path(), Some((Path::new(&path_of("cert")), Path::new(&path_of("key")))));
     let name = registry.push(&layout, "1", "some/image:1");
-    // This variable selects the host's trusted certificates.
+    // The wrapper sets `SSL_CERT_FILE`, which selects the host's trusted certificates.
     let wrapper = temp_dir.path().join("helper");
     let helper = env!("CARGO_BIN_EXE_nomadd-image");
     write_script(&wrapper, &format!("SSL_CERT_FILE={} exec {helper} \"$@\"", path_of("cert")));

@@ -97,7 +97,7 @@ async fn client_certificate_is_read_from_certs_d() {
         options.access.certs_dirs = vec![path_of("certs.d")];
         store.pull_with(options, |_| ())
     };
-    pull().await.expect_err("it requires a client certificate");
+    pull().await.expect_err("the registry requires a client certificate");
     for name in ["client.cert", "client.key"] {
         fs::copy(path_of(name), registry_certs.join(name)).unwrap();
     }
@@ -193,7 +193,7 @@ async fn unpacks_rootless_builder_and_zstd_chunked_layers() {
         .xattr("user.overlay.origin", b"")
         .file("etc/a", b"x");
     let tar = layer.tar();
-    // Without the tar's two terminating blocks, the following frames are read.
+    // Drop the tar's two terminating blocks, so that the reader goes on to the frames that follow.
     fs::write(store.path("layer"), &tar[..tar.len() - 1024]).unwrap();
     run("zstd", &["-q", store.path("layer").to_str().unwrap()]);
     let skippable = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];

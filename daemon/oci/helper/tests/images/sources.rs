@@ -122,7 +122,7 @@ fn is_signed(request: &Request) -> Option<bool> {
     )
 }
 
-/// The bucket `b`, which lists one key on each page.
+/// Serves the bucket `b`, whose listing has one key per page.
 fn s3_server() -> HttpServer {
     let archive = LayerBuilder::new().file("inner", b"unpacked").gzip();
     let keys = ["a.tgz", "dir/", "dir/a&b +ü", "dir/sub/c", "directory", "up/../x"];

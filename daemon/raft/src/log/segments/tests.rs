@@ -115,14 +115,13 @@ fn segments_roll_over_and_a_missing_or_truncated_one_is_reported() {
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
     // Truncated exactly between two batches: the next segment's header reveals the gap.
     let salt = SegmentHeader::decode(&original).unwrap().salt;
-    let first = frame::decode_batch(&original, SEGMENT_HEADER_BYTES, salt).unwrap().end;
-    std::fs::write(&second, &original[..first]).unwrap();
+    let first_batch_end = frame::decode_batch(&original, SEGMENT_HEADER_BYTES, salt).unwrap().end;
+    std::fs::write(&second, &original[..first_batch_end]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
     std::fs::write(&second, &original).unwrap();
 
     let (mut log, _) = open(&scratch).unwrap();
-    let first = log.remove_through(30).unwrap();
-    assert!(first > 2);
+    let first_segment = log.remove_through(30).unwrap(); assert!(first_segment > 2);
     drop(log);
     let (_, contents) = open(&scratch).unwrap();
     assert_eq!(
