@@ -343,7 +343,6 @@ mod tests {
         }
         let newer =
             Newer { header: Header::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
-        let read: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap();
-        assert_eq!((read.vote.term, read.last, read.transfer), (5, None, false));
+        let decoded: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap(); assert_eq!((decoded.vote.term, decoded.last, decoded.transfer), (5, None, false));
     }
 }

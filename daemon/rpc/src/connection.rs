@@ -113,10 +113,7 @@ pub trait Service: Send + Sync {
 }
 
 /// Calls a method with typed messages.
-pub async fn call<Q, A>(connection: &dyn Connection, method: Method, request: &Q) -> Result<A, RpcError>
-where
-    Q: serde::Serialize + Sync,
-    A: serde::de::DeserializeOwned,
+pub async fn call<Req, Resp>(connection: &dyn Connection, method: Method, request: &Req) -> Result<Resp, RpcError> where Req: serde::Serialize + Sync, Resp: serde::de::DeserializeOwned,
 {
     let response = connection.call(method, encode(request)?).await?;
     Ok(decode(&response)?)

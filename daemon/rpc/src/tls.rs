@@ -158,7 +158,7 @@ impl Https {
     }
 }
 
-/// Builds the HTTPS server configuration: HTTP/1.1 over TLS 1.3, and over 1.2 unless the rules forbid it.
+/// Builds the HTTPS server configuration: HTTP/1.1 over TLS 1.3, and over 1.2 unless the policy forbids it.
 fn https_config(
     files: &TlsFiles,
     client_auth: HttpsClientAuth,

@@ -27,9 +27,9 @@ fn canonicalize_existing(path: &Path) -> PathBuf {
     found.unwrap_or_else(|| path.to_owned())
 }
 
-fn first_missing_mount(directory: &Path, fstab: &str, mounted: &str) -> Option<PathBuf> {
+fn first_missing_mount(directory: &Path, fstab: &str, mountinfo: &str) -> Option<PathBuf> {
     let path = |field: &str| PathBuf::from(field.replace("\\040", " "));
-    let mounted: Vec<PathBuf> = mounted.lines().filter_map(|line| line.split(' ').nth(4)).map(path).collect();
+    let mounted: Vec<PathBuf> = mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(path).collect();
     let mount_points = fstab.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (mount_point, options) = (fields.next()?, fields.nth(1).unwrap_or_default());

@@ -159,7 +159,7 @@ fn placement_rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
         let outcome = black_box(fixture.dry_run(&evaluation));
         let seconds = cpu_seconds() - start;
         let placed =
-            outcome.plan.as_ref().map_or(0, |placed| placed.placements.iter().map(|b| b.placements.len()).sum());
+            outcome.plan.as_ref().map_or(0, |plan| plan.placements.iter().map(|batch| batch.placements.len()).sum());
         assert_eq!(placed as i64, count, "every allocation is placed");
         rates.push(count as f64 / seconds);
         // The fleet would be full after some rounds otherwise.

@@ -58,7 +58,7 @@ pub enum Predicate {
         /// Whether the left side is a kernel version; see [`Version::parse_node_value`].
         is_kernel: bool,
     },
-    /// An unanchored search; `None` as above.
+    /// An unanchored search; `None` when the right side is only known per node or does not compile.
     Regexp(Option<Regex>),
     /// Every item on the right is on the left.
     ContainsAll,

@@ -43,7 +43,7 @@ pub(crate) fn process(
 
     let deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id);
     let mut deployments = deployments.rev().filter(|_| is_service);
-    let latest_deployment = deployments.next().map(|candidate| &**candidate);
+    let latest_deployment = deployments.next().map(|latest| &**latest);
     let (current, cancelled) = deployment::current(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
 
@@ -146,14 +146,10 @@ pub(crate) fn process(
         }
     }
     // Every evaluation links to the job's newest deployment, so that a monitor can follow it.
-    if let Some((candidate, job)) = latest_deployment.zip(job.as_deref())
-        && candidate.job_create_index == job.create_index
-    {
-        report.deployment_id = candidate.id;
-    }
+    if let Some((latest, job)) = latest_deployment.zip(job.as_deref()) && latest.job_create_index == job.create_index { report.deployment_id = latest.id; }
     if let Some(updated) = deployment.take() {
         report.deployment_id = updated.id;
-        if current.is_none_or(|candidate| *candidate != updated) {
+        if current.is_none_or(|stored| *stored != updated) {
             report.plan.deployment = Some(updated);
         }
     }

@@ -102,11 +102,10 @@ impl RaftNode {
         let term = self.shared.leadership.borrow().term;
         let (last_log_id, membership) = (Some(log_id(term, raft_index)), before.membership.clone());
         let applied = AppliedState { state: Arc::new(state), last_log_id, membership, restoring: false };
-        let (snapshots, written) = (Arc::clone(&self.shared.snapshots), applied.clone());
-        let written = self.shared.run_blocking(move || snapshots.write(&written, now)).await;
+        let (snapshots, applied_copy) = (Arc::clone(&self.shared.snapshots), applied.clone()); let written = self.shared.run_blocking(move || snapshots.write(&applied_copy, now)).await;
         written.map_err(|error| SnapshotError::Start(error.to_string()))??;
         let installed = self.fsm.install(applied).await;
-        installed.map_err(|source| SnapshotError::Io { operation: "put the restored state in place", source })?;
+        installed.map_err(|source| SnapshotError::Io { operation: "install the restored state", source })?;
         Ok(index)
     }
 }

@@ -64,8 +64,7 @@ impl RaftNode {
             if published.is_leader && !current.is_leader {
                 let elapsed =
                     metrics.last_quorum_acked.map(|acked_at| acked_at.into_inner().elapsed()).unwrap_or_default();
-                let current = Instant::now();
-                self.shared.record_contact(current.checked_sub(elapsed).unwrap_or(current));
+                let now = Instant::now(); self.shared.record_contact(now.checked_sub(elapsed).unwrap_or(now));
             }
             if changed {
                 *published = current;

@@ -78,15 +78,13 @@ impl RaftNode {
         log.count_appended_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
         let last = opened.last.max(published.applied.load().last_log_id);
         let known_membership = self.latest_membership(&opened);
-        if let Some((recovery, origin)) =
+        if let Some((membership_override, origin)) =
             recovery::load_override(&*self.config.disk, &self.directory, last, &known_membership)?
         {
             opened.memberships =
-                opened.memberships.into_iter().map(|stored| recovery.apply_to_stored(stored)).collect();
+                opened.memberships.into_iter().map(|stored| membership_override.apply_to_stored(stored)).collect();
             if origin == OverrideSource::PeersFile {
-                self.recover(&recovery).await?;
-            }
-            log.override_members(recovery);
+                self.recover(&membership_override).await?; } log.override_members(membership_override);
         }
         let membership = self.latest_membership(&opened);
         let is_fresh = opened.is_new && applied_before == 0;
@@ -182,9 +180,9 @@ impl RaftNode {
                 membership: member_override.apply_to_stored(previous.membership.clone()),
                 ..AppliedState::clone(&previous)
             };
-            let (snapshots, written, now) =
+            let (snapshots, applied_copy, now) =
                 (Arc::clone(&self.shared.snapshots), applied.clone(), self.config.runtime.clock.now());
-            let written = self.shared.run_blocking(move || snapshots.rewrite(&written, now)).await;
+            let written = self.shared.run_blocking(move || snapshots.rewrite(&applied_copy, now)).await;
             let start_error = |error: String| OpenError::Start(format!("cannot rewrite the snapshot: {error}"));
             written
                 .map_err(|error| start_error(error.to_string()))?

@@ -139,13 +139,7 @@ pub(super) async fn receive_chunk(
         };
         tasks.spawn(TaskKind::Background, installing);
     }
-    let mut response = response(transfer.received_bytes);
-    match &*state {
-        TransferState::Receiving | TransferState::Installing => {}
-        TransferState::Installed => response.installed = true,
-        TransferState::Failed(reason) => response.error = Some(reason.clone()),
-    }
-    Reply::Accepted(response)
+    let mut progress = response(transfer.received_bytes); match &*state { TransferState::Receiving | TransferState::Installing => {} TransferState::Installed => progress.installed = true, TransferState::Failed(reason) => progress.error = Some(reason.clone()), } Reply::Accepted(progress)
 }
 
 async fn install(

@@ -18,7 +18,8 @@ fn value(raft: &Raft, key: &str) -> u64 {
     raft.state().namespace(key).and_then(|found| found.description.parse().ok()).unwrap_or(0)
 }
 
-/// Writes increasing numbers through the current leader until stopped. Returns the last acknowledged one.
+/// Writes increasing numbers through the current leader until stopped, and stores the last acknowledged one in
+/// `last_acked`.
 async fn write(
     rafts: Arc<std::sync::Mutex<Vec<Raft>>>,
     key: String,
@@ -58,7 +59,7 @@ async fn acknowledged_writes_reach_every_server_despite_faults() {
     *rafts.lock().unwrap() = running(&cluster);
     let stop = Arc::new(AtomicBool::new(false));
     let last_acked: Vec<Arc<AtomicU64>> = (0..WRITERS).map(|_| Arc::default()).collect();
-    let all_wrote = || last_acked.iter().all(|last_acked| last_acked.load(Ordering::SeqCst) > 20);
+    let all_wrote = || last_acked.iter().all(|acked| acked.load(Ordering::SeqCst) > 20);
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let last_acked = Arc::clone(&last_acked[writer as usize]);
@@ -107,9 +108,9 @@ async fn acknowledged_writes_reach_every_server_despite_faults() {
         tokio::time::sleep(Duration::from_millis(next_random(300))).await;
         if rounds % 3 == 0 {
             // Otherwise a slow machine would complete no write between two faults.
-            let before: Vec<u64> = last_acked.iter().map(|last_acked| last_acked.load(Ordering::SeqCst)).collect();
+            let before: Vec<u64> = last_acked.iter().map(|acked| acked.load(Ordering::SeqCst)).collect();
             let made_progress = || {
-                last_acked.iter().zip(&before).all(|(last_acked, before)| last_acked.load(Ordering::SeqCst) > *before)
+                last_acked.iter().zip(&before).all(|(acked, previous)| acked.load(Ordering::SeqCst) > *previous)
             };
             wait_until("every writer makes progress", made_progress).await;
         }
@@ -117,7 +118,7 @@ async fn acknowledged_writes_reach_every_server_despite_faults() {
     cluster.write("the end").await;
     stop.store(true, Ordering::SeqCst);
     futures_util::future::join_all(writers).await.into_iter().for_each(Result::unwrap);
-    let acknowledged: Vec<u64> = last_acked.iter().map(|last_acked| last_acked.load(Ordering::SeqCst)).collect();
+    let acknowledged: Vec<u64> = last_acked.iter().map(|acked| acked.load(Ordering::SeqCst)).collect();
     cluster.write("after the end").await;
     cluster.wait_applied_everywhere("after the end").await;
     for (writer, number) in acknowledged.iter().enumerate() {

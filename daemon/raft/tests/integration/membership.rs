@@ -125,19 +125,19 @@ async fn voter_needed_for_quorum_is_removed_only_after_the_dead_one() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
     let leader = cluster.leader().await;
     let (needed, dead) = ((leader + 1) % 3, (leader + 2) % 3);
-    let [needed, dead_id] = [needed, dead].map(|index| cluster.nodes[index].raft().id());
+    let [needed_id, dead_id] = [needed, dead].map(|index| cluster.nodes[index].raft().id());
     cluster.kill(dead);
     let raft = cluster.nodes[leader].raft().clone();
     let has_lost_contact =
         |peer: &PeerHealth| peer.id == dead_id && peer.last_contact.is_none_or(|since| since.as_secs() > 2);
     wait_until("the leader loses contact with the dead voter", || raft.peer_health().iter().any(has_lost_contact))
         .await;
-    let removed = tokio::time::timeout(crate::support::DEADLINE, raft.remove_server(needed)).await;
+    let removed = tokio::time::timeout(crate::support::DEADLINE, raft.remove_server(needed_id)).await;
     let error = removed.expect("the removal must not hang").unwrap_err().to_string();
     assert!(error.contains(&cluster.nodes[dead].server.name) && error.contains("first remove"), "{error}");
     cluster.write("with the majority").await;
     raft.remove_server(dead_id).await.unwrap();
-    raft.remove_server(needed).await.unwrap();
+    raft.remove_server(needed_id).await.unwrap();
     cluster.write("alone").await;
 }
 
@@ -202,7 +202,7 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     cluster.wait_applied_everywhere("n19").await;
     let previous_leader = cluster.leader().await;
     cluster.kill(reverted);
-    // It stops once virtual time advances.
+    // The killed server stops once virtual time advances.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(&copy, &directory).unwrap();
@@ -245,18 +245,18 @@ async fn stale_copy_from_before_other_servers_joined_is_excluded() {
     cluster.wait_applied_everywhere("together").await;
     cluster.kill(0);
     cluster.stop(2).await;
-    // It stops once virtual time advances.
+    // The killed server stops once virtual time advances.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(&copy, &directory).unwrap();
     cluster.restart(0).await;
 
-    // A server without a leader does not follow it.
+    // A server without a leader does not follow the stale copy.
     let old = cluster.nodes[0].raft().clone();
     let (id, server) = members[1].clone();
     let error = old.add_learner(id, server).await.unwrap_err().to_string();
     assert!(error.contains("old copy of its data directory"), "{error}");
-    // Once they have a leader, it learns that it is excluded.
+    // Once the other servers have a leader, the stale copy learns that it is excluded.
     cluster.start(2).await;
     wait_until("the server is excluded", || old.exclusion_reason().is_some() && !old.is_leader()).await;
     let reason = old.exclusion_reason().unwrap();

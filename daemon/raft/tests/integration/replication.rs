@@ -265,7 +265,7 @@ async fn leader_reports_a_transfer_before_it_rejects_writes() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_moves_to_a_server_with_disk_space() {
-    // One of the two is the first that is asked to lead, the other the second.
+    // Covers both cases: the server with free space is the first or the second transfer target.
     for offset in [1, 2] {
         let cluster = Cluster::bootstrap(3, |config| config.limits.min_free_bytes = 1).await;
         let with_space = (cluster.leader().await + offset) % 3;

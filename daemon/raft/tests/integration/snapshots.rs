@@ -122,7 +122,8 @@ async fn gap_between_snapshot_and_log_is_rejected() {
     write_namespaces(&raft, 0, 500).await;
     wait_until("a snapshot of nearly everything", || raft.stats().last_snapshot_index + 50 > raft.applied_index())
         .await;
-    // The log connects to the older of two snapshots, which is that one after these writes.
+    // The log is retained back to the older of two snapshots. These writes add a newer one, so that the log is
+    // compacted.
     write_namespaces(&raft, 500, 600).await;
     wait_until("a short log", || directory.count("snapshots") == 2 && directory.count("log") < 12).await;
     raft.shutdown().await;

@@ -217,16 +217,16 @@ async fn resolve(
     address: &str,
     pending_lookup: &PendingLookup,
 ) -> Result<Vec<SocketAddr>, ConnectionFailure> {
-    let pending_lookup = || pending_lookup.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock_pending = || pending_lookup.lock().unwrap_or_else(PoisonError::into_inner);
     let start_lookup = || {
         let (sockets, address) = (Arc::clone(&shared.config.sockets), address.to_owned());
         async move { sockets.resolve(&address).await.map_err(|error| error.to_string()) }.boxed().shared()
     };
-    let lookup = pending_lookup().get_or_insert_with(start_lookup).clone();
+    let lookup = lock_pending().get_or_insert_with(start_lookup).clone();
     let Ok(found) = timeout(shared.config.limits.connect_timeout, lookup).await else {
         return Err(ConnectionFailure::Unresolvable("the DNS lookup timed out".to_owned()));
     };
-    *pending_lookup() = None;
+    *lock_pending() = None;
     found.map_err(ConnectionFailure::Unresolvable)
 }
 
@@ -238,8 +238,7 @@ pub(crate) async fn connect(
 ) -> Result<Tunnel, ConnectionFailure> {
     let (sockets, limits) = (&shared.config.sockets, &shared.config.limits);
     let mut failure = ConnectionFailure::Unresolvable("the name has no address".to_owned());
-    for address in resolve(shared, address, lookup).await? {
-        failure = match timeout(limits.connect_timeout, sockets.connect(address)).await {
+    for resolved in resolve(shared, address, lookup).await? { failure = match timeout(limits.connect_timeout, sockets.connect(resolved)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => ConnectionFailure::from_connect_error(&error),
             Err(_) => ConnectionFailure::Unresponsive,

@@ -196,11 +196,11 @@ impl Dispatcher {
         let budget = self.budget(&peer, Some(method));
         let permit = budget.try_acquire()?;
         let (request, budget_permit) = budget.metered(request);
-        let reply = CallHandler { service: Arc::clone(&self.service), peer, method, budget_permit };
+        let handler = CallHandler { service: Arc::clone(&self.service), peer, method, budget_permit };
         let mut grpc = Grpc::new(RawCodec)
             .max_decoding_message_size(method.request_limit())
             .max_encoding_message_size(MAX_MESSAGE);
-        let result = timeout(self.shared.config.limits.call_timeout, grpc.unary(reply, request)).await;
+        let result = timeout(self.shared.config.limits.call_timeout, grpc.unary(handler, request)).await;
         drop(permit);
         result.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
     }

@@ -66,7 +66,7 @@ impl Service for Echo {
     }
 }
 
-/// A `Service` serves each subscription in its own task.
+/// Wraps the echo service to serve each subscription in its own task, as `Service` requires.
 pub struct SpawningService(pub Arc<Echo>);
 
 #[async_trait]
@@ -111,8 +111,8 @@ pub struct EchoServer {
 fn with_long_timeouts(mut config: NetworkConfig) -> NetworkConfig {
     let defaults = Limits::default();
     let Limits { read_timeout, handshake_timeout, .. } = &mut config.limits;
-    for (limit, defaults) in [(read_timeout, defaults.read_timeout), (handshake_timeout, defaults.handshake_timeout)] {
-        if *limit == defaults {
+    for (limit, default_limit) in [(read_timeout, defaults.read_timeout), (handshake_timeout, defaults.handshake_timeout)] {
+        if *limit == default_limit {
             *limit = Duration::from_secs(60);
         }
     }

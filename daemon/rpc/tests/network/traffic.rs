@@ -209,7 +209,7 @@ async fn node_requests_do_not_use_the_server_byte_budget() {
     let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
     let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let call = |method| connection.call(method, vec![0; 3 << 20]);
-    // It cannot complete before the gate opens.
+    // The slow call cannot complete before the gate opens.
     let slow = async { while matches!(call(Method::NodeEvents).await, Err(RpcError::Busy)) {} };
     let others = async {
         while !matches!(call(Method::NodeUpdateAllocations).await, Err(RpcError::Busy)) {}

@@ -121,7 +121,8 @@ struct CsiNeed<'a> {
 struct HostNeed<'a> {
     request: &'a VolumeRequest,
     name: String,
-    /// If there are any, the allocation must go to one of these nodes. Each comes with its sticky claim.
+    /// The nodes that already hold the allocation's data, each with its sticky claim. If there are any, the allocation
+    /// must go to one of them.
     data_nodes: Vec<(NodeId, Option<String>)>,
 }
 
