@@ -1,4 +1,4 @@
-//! The agent's lifecycle: configure, bind, open the log, start the server and client, serve, and shut down.
+//! The agent's lifecycle: configure, bind, set up logging, start the server and client, serve, and shut down.
 
 use std::fmt;
 use std::io::Write as _;

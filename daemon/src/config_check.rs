@@ -44,10 +44,11 @@ pub fn check(loaded: &Loaded) -> Result<Vec<String>, String> {
     Ok(warnings)
 }
 
-/// Like [`check`], plus what a starting agent finds out by doing it: it builds the drivers and reads the certificates.
+/// Like [`check`], plus the checks that an agent otherwise makes while starting: builds the drivers and reads the
+/// certificates.
 ///
-/// Values that work on no host are errors. Missing files are warnings, because the configuration may be meant for another
-/// host or be checked by a user who cannot read them.
+/// Values that work on no host are errors. Missing files are warnings, because the configuration may be meant for
+/// another host or be checked by a user who cannot read them.
 pub fn check_without_starting(loaded: &Loaded) -> Result<Vec<String>, String> {
     let (config, mut warnings) = (&loaded.config, check(loaded)?);
     let mut endpoints =

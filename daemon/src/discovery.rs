@@ -82,7 +82,7 @@ impl Discovery {
         Self { cache, listeners: Arc::new(SharedListeners(listeners)), resolver, route }
     }
 
-    /// What the client's networks need.
+    /// The discovery settings for the client's allocation networks.
     pub fn for_client(&self) -> nomadd_network::Discovery {
         nomadd_network::Discovery { listeners: Some(Arc::clone(&self.listeners) as _), resolver: self.resolver.clone() }
     }

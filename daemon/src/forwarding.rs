@@ -53,9 +53,8 @@ impl Forwarder for ServerForwarder {
             return Ok(Peer::Local);
         }
         let full_name = format!("{name}.{}", config.region);
-        let member = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
-        let found = member
-            .into_iter()
+        let members = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
+        let found = members.into_iter()
             .find(|member| *member.name == *name || *member.name == *full_name || member.id.to_string() == name);
         found.map(|member| self.peer_at(member.rpc_address)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
     }

@@ -1,4 +1,5 @@
-//! Wires this agent into the host pool: its port, its credentials, joining, and the host list.
+//! Wires this agent into the host pool (the gossip group of all agents of a region, servers and clients): its port, its
+//! credentials, joining, and the host list.
 
 mod server_discovery;
 mod store;

@@ -90,7 +90,7 @@ fn log_joined(report: &JoinReport) {
 /// Makes one join attempt. Reaching no server is an error.
 pub async fn join_once(gossip: &Gossip, configured_addresses: &[String], port: u16) -> anyhow::Result<()> {
     let report = gossip.join(&resolve_addresses(configured_addresses, port).await?).await;
-    // If every server lists the same first server, that server joins nobody itself: the others join it.
+    // If every server lists the same first server, that server has no peer to join: the others join it.
     let has_peers = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
     anyhow::ensure!(report.joined > 0 || has_peers, failure_reasons(&report));
     log_joined(&report);

@@ -257,9 +257,8 @@ mod tests {
     #[test]
     fn sampled_gauges_are_grouped_by_name() {
         let recorder = MetricsRecorder(Arc::new(Registry::new(AggregateStorage)));
-        let sampled =
-            |name, job: &str, value| SampledGauge { name, labels: Arc::new(vec![("job", job.into())]), value };
-        let sampled = [sampled("nomad.b", "x", 1.0), sampled("nomad.a", "x", 2.0), sampled("nomad.b", "y\"", 3.0)];
+        let gauge = |name, job: &str, value| SampledGauge { name, labels: Arc::new(vec![("job", job.into())]), value };
+        let sampled = [gauge("nomad.b", "x", 1.0), gauge("nomad.a", "x", 2.0), gauge("nomad.b", "y\"", 3.0)];
         let host = hostname();
         let expected = format!(
             "# HELP nomad_a nomad_a\n# TYPE nomad_a gauge\nnomad_a{{job=\"x\",host=\"{host}\"}} 2\n\

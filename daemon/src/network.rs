@@ -64,7 +64,7 @@ impl Security {
     pub fn new(config: &Config, runtime: &Runtime) -> anyhow::Result<Self> {
         let tls = &config.tls;
         let files = tls_files(tls);
-        let network = NetworkConfig {
+        let network_config = NetworkConfig {
             role: if config.server.enabled { Role::Server } else { Role::Client },
             tls: files.clone().filter(|_| tls.rpc),
             verify_server_hostname: tls.verify_server_hostname,
@@ -76,7 +76,7 @@ impl Security {
             },
             ..NetworkConfig::plaintext(config.region.as_str())
         };
-        let network = Network::new(network, runtime.clone()).context("cannot use the certificates of the tls block")?;
+        let network = Network::new(network_config, runtime.clone()).context("cannot use the certificates of the tls block")?;
         let clients = if tls.verify_https_client { HttpsClientAuth::Required } else { HttpsClientAuth::Disabled };
         let https = match files.filter(|_| tls.http) {
             Some(files) => {

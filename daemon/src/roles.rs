@@ -264,7 +264,7 @@ fn peer_servers(server: &Server) -> Vec<String> {
     if addresses.is_empty() {
         let gossiped =
             server.cluster().map(|cluster| cluster.alive_servers_in(&server.config().region)).unwrap_or_default();
-        addresses.extend(gossiped.into_iter().map(|gossiped| gossiped.rpc_address));
+        addresses.extend(gossiped.into_iter().map(|member| member.rpc_address));
     }
     addresses.retain(|address| *address != *server.config().rpc_address);
     addresses

@@ -93,8 +93,7 @@ fn plan(
     number: usize,
     first_index: usize,
 ) -> (Plan, Vec<AllocationId>) {
-    let id = job_name(number);
-    let current = state.job("default", &id);
+    let job_id = job_name(number); let current = state.job("default", &job_id);
     let mut ids = Vec::with_capacity(BATCH);
     let prefix = random.next().to_le_bytes();
     let placements = (0..BATCH)
@@ -118,7 +117,7 @@ fn plan(
     let plan = Plan {
         eval_id: EvaluationId::from_random(random.id()),
         namespace: "default".into(),
-        job_id: id,
+        job_id,
         job_version: current.map_or(0, |job| job.version),
         job_create_index: current.map_or(0, |job| job.create_index),
         snapshot_index: state.index(),
@@ -223,8 +222,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         None,
         placed,
     );
-    let bytes = (resident_bytes() - before) as f64 / placed as f64;
-    print_result("state: memory per running allocation", "bytes", LOWER, bytes, Some(1536), placed);
+    let bytes_per_allocation = (resident_bytes() - before) as f64 / placed as f64;
+    print_result("state: memory per running allocation", "bytes", LOWER, bytes_per_allocation, Some(1536), placed);
     assert_eq!(held_snapshot.allocation_count(), placed);
 
     let start = Instant::now();

@@ -58,14 +58,14 @@ mod tests {
 
     #[test]
     fn class_depends_only_on_non_unique_attributes() {
-        let node = |key: &str, value: &str| {
+        let class_with = |key: &str, value: &str| {
             let mut node = Node { datacenter: "dc1".into(), ..Node::default() };
             node.attributes.insert(key.into(), value.into());
             computed_class(&node)
         };
-        assert_eq!(node("unique.hostname", "a"), node("unique.hostname", "b"));
-        assert_ne!(node("kernel.name", "linux"), node("kernel.name", "plan9"));
-        assert!(node("a", "bc").starts_with("v1:"));
-        assert_ne!(node("a", "bc"), node("ab", "c"));
+        assert_eq!(class_with("unique.hostname", "a"), class_with("unique.hostname", "b"));
+        assert_ne!(class_with("kernel.name", "linux"), class_with("kernel.name", "plan9"));
+        assert!(class_with("a", "bc").starts_with("v1:"));
+        assert_ne!(class_with("a", "bc"), class_with("ab", "c"));
     }
 }

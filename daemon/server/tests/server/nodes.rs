@@ -355,12 +355,12 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
             (state.node(first.id)?.status == NodeStatus::Ready).then_some(())
         })
         .await;
-        let reported = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
+        let updates = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
             let mut reported = allocation_update(original, ClientStatus::Running, Some(true));
             reported.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
             reported
         });
-        first.report(reported.collect()).await;
+        first.report(updates.collect()).await;
         host.wait_until("one allocation of each job remains", |state| all_jobs_have(state, 1)).await;
     };
     tokio::select! {
@@ -448,10 +448,10 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
         tokio::spawn(async move {
             let event = NodeEvent { message: format!("event {number}"), ..NodeEvent::default() };
             let request = NodeEventsRequest { node_id: id, secret, events: vec![event] };
-            let reported: Acknowledged = call(&*connection, Method::NodeEvents, &request).await.unwrap();
+            let response: Acknowledged = call(&*connection, Method::NodeEvents, &request).await.unwrap();
             let state = server.state();
             let is_reported_event = |event: &Arc<NodeEvent>| event.message == format!("event {number}");
-            assert!(reported.index <= state.index() && state.node(id).unwrap().events.iter().any(is_reported_event));
+            assert!(response.index <= state.index() && state.node(id).unwrap().events.iter().any(is_reported_event));
         })
     };
     let reported: Vec<_> = (0..100)

@@ -137,15 +137,15 @@ pub fn run_command(command: &mut Command) -> Result<String, String> {
             }
         }
     };
-    let text = |stream: Option<&mut dyn std::io::Read>| {
+    let read_output = |stream: Option<&mut dyn std::io::Read>| {
         let mut text = Vec::new();
         if let Some(stream) = stream {
             drop(stream.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
         }
         String::from_utf8_lossy(&text).into_owned()
     };
-    let stdout = text(child.stdout.as_mut().map(|stream| stream as &mut dyn std::io::Read));
-    let stderr = text(child.stderr.as_mut().map(|stream| stream as &mut dyn std::io::Read));
+    let stdout = read_output(child.stdout.as_mut().map(|stream| stream as &mut dyn std::io::Read));
+    let stderr = read_output(child.stderr.as_mut().map(|stream| stream as &mut dyn std::io::Read));
     if status.success() {
         Ok(stdout)
     } else {

@@ -183,7 +183,7 @@ fn shared_task_name(allocation: &Allocation, name: &Text) -> Text {
     allocation.allocated_resources.tasks.get_key_value(name).map_or_else(|| name.clone(), |(shared, _)| shared.clone())
 }
 
-/// Frees spare capacity, because a million of these may be stored.
+/// Frees spare capacity, because a million task states may be stored.
 fn shrink(state: &mut TaskState) {
     state.events.shrink_to_fit();
 }

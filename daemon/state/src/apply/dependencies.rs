@@ -22,7 +22,7 @@ impl Applier<'_> {
     /// Unblocks the job and its dependents if one of their groups no longer has to wait.
     pub(crate) fn wake_dependents(&mut self, key: &JobKey, touched: JobChanges) {
         let state = &*self.state;
-        // A new version may have dropped the blocks that the job waited for.
+        // A new version may have dropped the `depends_on` blocks that made the job wait.
         let may_wait = touched.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
         let mut evaluator = Evaluator::new(state);
         let mut woken = Vec::new();

@@ -124,14 +124,14 @@ impl Applier<'_> {
         if old_parent == new_parent {
             return;
         }
-        let pair = |parent: &str| (JobKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
+        let entry_for = |parent: &str| (JobKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
         if !old_parent.is_empty() {
-            let pair = pair(old_parent);
+            let pair = entry_for(old_parent);
             self.state.children.remove(&pair);
             self.update_child_counts(&pair.0, Some(status), None);
         }
         if !new_parent.is_empty() {
-            let pair = pair(new_parent);
+            let pair = entry_for(new_parent);
             self.update_child_counts(&pair.0, None, Some(status));
             self.state.children.insert(pair);
         }

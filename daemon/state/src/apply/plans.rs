@@ -108,7 +108,7 @@ impl Applier<'_> {
         }
         let reject_all = plan.all_at_once && !(rejected.is_empty() && result.rejected.is_empty());
         if reject_all {
-            result.rejected.extend(pending.iter().map(|pending| pending.placement.id));
+            result.rejected.extend(pending.iter().map(|entry| entry.placement.id));
         } else {
             self.commit_plan(
                 plan,
@@ -165,10 +165,9 @@ impl Applier<'_> {
         }
         // Tables are cheaper to read and write in key order. The sort is stable, so plan order decides between
         // duplicate IDs.
-        pending.sort_by_key(|pending| pending.placement.id);
+        pending.sort_by_key(|entry| entry.placement.id);
         let mut previous_id = AllocationId::NONE;
-        pending.retain(|pending| {
-            let id = pending.placement.id;
+        pending.retain(|entry| { let id = entry.placement.id;
             let is_duplicate = previous_id == id || self.state.allocations.contains_key(&id);
             previous_id = id;
             if is_duplicate {
@@ -212,8 +211,7 @@ impl Applier<'_> {
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
     ) -> BTreeMap<NodeId, NodePlan<'p>> {
         let mut node_plans: BTreeMap<NodeId, NodePlan<'p>> = BTreeMap::new();
-        for (position, pending) in pending.iter().enumerate() {
-            node_plans.entry(pending.placement.node_id).or_default().placement_indexes.push(position);
+        for (position, entry) in pending.iter().enumerate() { node_plans.entry(entry.placement.node_id).or_default().placement_indexes.push(position);
         }
         let stopping = stops.values().filter(|stop| stop.desired_status.is_terminal()).map(|stop| stop.id);
         for id in stopping.chain(preemptions.keys().copied()) {

@@ -1,4 +1,5 @@
-//! Applies changes to cluster-wide settings.
+//! Applies changes to cluster-wide settings, including the command set (the numbered group of Raft commands that all
+//! servers support; see `command/set.rs`).
 
 use std::sync::Arc;
 

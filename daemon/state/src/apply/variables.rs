@@ -91,7 +91,7 @@ impl Applier<'_> {
         Ok(Response::Count { index: self.index, count })
     }
 
-    /// Checks that the namespace exists, and that the ciphertext could be decrypted again.
+    /// Checks that the namespace exists, and that the root key that encrypted `sealed` still does.
     pub(crate) fn check_sealed(&self, namespace: &str, sealed: Option<&Sealed>) -> Result<(), Refused> {
         self.state.namespace(namespace).ok_or_else(|| jobs::not_found_error("namespace", namespace))?;
         sealed.map_or(Ok(()), |sealed| self.check_root_key(sealed))

@@ -116,7 +116,7 @@ impl Applier<'_> {
         };
         let found = match tag {
             Some(mut tag) => {
-                if tagged_version(&tag.name).is_some_and(|tagged_version| tagged_version != version) {
+                if tagged_version(&tag.name).is_some_and(|tagged| tagged != version) {
                     return Response::Refused(Refused::TagExists { job: id, name: tag.name.into() });
                 }
                 if tag.tagged_time == 0 {

@@ -1,4 +1,5 @@
-//! Command sets: during a rolling upgrade, the leader must not write a command that an older server cannot apply.
+//! A command set is a numbered group of Raft commands. During a rolling upgrade, the leader must not write a command
+//! that an older server cannot apply.
 //!
 //! Each release can apply all sets up to its own. The state stores the set that the cluster may use. The leader raises
 //! it (`CommandSetRaise`) once every server supports the next one, and rejects newer commands until then. `raft`
