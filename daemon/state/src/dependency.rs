@@ -16,7 +16,8 @@ use progress::{Progress, Verdict};
 
 use crate::state::State;
 
-/// The dependencies of one job at one moment.
+/// The state of one job's dependencies at one moment. Each group has a gate, which is closed while a dependency is not
+/// met.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Gates {
     /// Every `depends_on` block: those of the job, then those of its groups.

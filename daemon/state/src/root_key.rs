@@ -53,7 +53,7 @@ impl WrappedRootKey {
 
 impl fmt::Debug for WrappedRootKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wrapping").field("server_id", &self.0.server_id).finish_non_exhaustive()
+        f.debug_struct("WrappedRootKey").field("server_id", &self.0.server_id).finish_non_exhaustive()
     }
 }
 

@@ -81,7 +81,7 @@ impl Footprint {
         footprint
     }
 
-    /// Like `of`, but marks the group's `ignore_collision` ports as shared.
+    /// Like `from_resources`, but marks the group's `ignore_collision` ports as shared.
     pub fn for_group(resources: &AllocatedResources, group: &TaskGroup) -> Self {
         let mut footprint = Self::from_resources(resources);
         let shared = |value: u16| {

@@ -84,7 +84,7 @@ impl State {
             ("deployment", deployed, by_deployment, self.allocations_by_deployment.len()),
         ] {
             if rows != found || rows != size {
-                problems.push(format!("{rows} allocations, of which {found} are in the index by {name} of {size}"));
+                problems.push(format!("{rows} allocations, of which {found} are in the index by {name}, which has {size} entries"));
             }
         }
     }
@@ -111,7 +111,7 @@ impl State {
                 ("active deployments", active, record.active_deployments),
             ] {
                 if count != recorded as usize {
-                    problems.push(format!("job {key} has {count} {label}, and {recorded} are counted"));
+                    problems.push(format!("job {key} has {count} {label}, but its record counts {recorded}"));
                 }
             }
             if record.is_empty() {

@@ -101,12 +101,11 @@ impl State {
                         plugin.provider.clone_from(&info.provider);
                         plugin.version.clone_from(&info.provider_version);
                     }
-                    let (instances, count) = match is_controller {
+                    let (by_node, healthy_count) = match is_controller {
                         true => (&mut plugin.controllers, &mut plugin.controllers_healthy),
                         false => (&mut plugin.nodes, &mut plugin.nodes_healthy),
                     };
-                    instances.insert(node.id.to_string(), CSIInfo { healthy, ..info.clone() });
-                    *count += i64::from(healthy);
+                    by_node.insert(node.id.to_string(), CSIInfo { healthy, ..info.clone() }); *healthy_count += i64::from(healthy);
                 }
             }
         }

@@ -108,8 +108,8 @@ impl Enforcement {
         let mut unenforced: Vec<_> = self
             .missing
             .keys()
-            .filter(|controller_key| is_requested(**controller_key))
-            .map(|controller_key| controller_key.as_str())
+            .filter(|controller| is_requested(**controller))
+            .map(|controller| controller.as_str())
             .collect();
         if limits.io_weight.is_some()
             && self.enforces(Controller::Io)
@@ -260,8 +260,8 @@ fn create_parent(root: &Path, parent: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether a process is in one of this allocation's cgroups, under either supervisor. Its environment and name
-/// are not reliable, because a process can overwrite them.
+/// Returns whether a process is in one of this allocation's cgroups, whether systemd or the agent started its executor.
+/// Its environment and name are not reliable, because a process can overwrite them.
 pub fn is_in_allocation(pid: u32, allocation: &str) -> bool {
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     cgroups_match_allocation(&cgroups, allocation)

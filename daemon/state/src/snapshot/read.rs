@@ -272,13 +272,13 @@ impl StateBuilder {
         }
         let to_index = |position: u64| usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
         let (resources, footprint) = to_index(resources)
-            .and_then(|to_index| self.resources.get(to_index))
+            .and_then(|index| self.resources.get(index))
             .ok_or("the resources of an allocation are missing")?
             .clone();
         allocation.allocated_resources = resources;
-        if let Some(to_index) = to_index(metrics) {
+        if let Some(index) = to_index(metrics) {
             allocation.metrics =
-                Some(self.metrics.get(to_index).ok_or("the metrics of an allocation are missing")?.clone());
+                Some(self.metrics.get(index).ok_or("the metrics of an allocation are missing")?.clone());
         }
         allocation.namespace = key.namespace.clone();
         allocation.job_id = key.id.clone();

@@ -28,7 +28,8 @@ pub(crate) enum FrameValue {
     Job(StoredJob),
     Resources(AllocatedResources),
     Metrics(AllocationMetric),
-    /// An allocation, the numbers of its shared resources and metrics within its job, and whether it is released.
+    /// An allocation, the 1-based positions of its shared resources and metrics within its job, and whether it is
+    /// released.
     Allocation(Arc<Allocation>, u64, u64, bool),
     Evaluation(Evaluation),
     Deployment(Deployment),

@@ -53,7 +53,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         acl:
             AclTables { policies, roles, tokens, secrets: _, auth_methods, binding_rules, one_time_tokens, bootstrap_index },
         kv,
-        // Written with each job, by `allocations`.
+        // Written with each job, by `write_allocations`.
         allocations: _,
         released: _,
         // Indexes, which the reader derives.

@@ -57,7 +57,7 @@ impl State {
     pub fn host_volumes(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredHostVolume>> {
         self.host_volumes.values()
     }
-    /// The dynamic host volumes of a namespace that have a name, by node.
+    /// The dynamic host volumes of a namespace with the given name, by node.
     pub fn host_volumes_with_name(&self, namespace: &str, name: &str) -> impl Iterator<Item = &Arc<StoredHostVolume>> {
         let name = Text::from(name);
         let named = self.host_volumes_by_name.range((name.clone(), NodeId::NONE)..=(name, NodeId([0xff; 16])));

@@ -84,7 +84,7 @@ impl ServiceRow {
         &self.common.key
     }
 
-    /// Its name, provider, namespace, job, datacenter, tags and extras.
+    /// The fields that it shares with other rows: name, provider, namespace, job, datacenter, tags and extras.
     pub(crate) fn common(&self) -> &ServiceInstance {
         &self.common.instance
     }

@@ -107,7 +107,7 @@ impl State {
         let is_older = (1..self.second_set_index).contains(&job.job_modify_index);
         self.command_set >= CommandSet::SECOND && !is_older
     }
-    /// The note of the last `Rehearsal` command.
+    /// The note of the last `Rehearsal` command, which exists only for upgrade tests.
     pub const fn rehearsal(&self) -> &Text {
         &self.rehearsal
     }

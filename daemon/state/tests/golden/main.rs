@@ -30,7 +30,8 @@ fn state_after(commands: &[Command]) -> State {
     apply_history(State::new(), commands)
 }
 
-/// Release 0.1 did not record the index at which it was raised to the second set, so that reads as 0.
+/// Release 0.1 did not record the index at which it was raised to the second command set (a numbered group of Raft
+/// commands), so that index reads as 0.
 fn release_0_1_state(commands: &[Command]) -> State {
     let mut raised = State::new();
     raised.apply(0, Time(0), Command::CommandSetRaise(CommandSetRaise { set: 2 }));

@@ -79,7 +79,7 @@ impl CgroupIdentity {
 
     fn is_same(&self, directory: &Path) -> bool {
         let recorded = self.0.iter().find(|(path, _)| path == directory);
-        recorded.is_some_and(|(path, recorded)| inode(path) == Some(*recorded))
+        recorded.is_some_and(|(path, recorded_inode)| inode(path) == Some(*recorded_inode))
     }
 }
 
@@ -196,7 +196,7 @@ pub fn kill_all(pids: Vec<i32>) -> KillOutcome {
     pids.into_iter().map(kill).max().unwrap_or(KillOutcome::NoProcesses)
 }
 
-/// Opens `pids.events`, which counts forks denied by the task's process limit. Returns `NoProcesses` without such a limit.
+/// Opens `pids.events`, which counts forks denied by the task's process limit. Returns `None` without such a limit.
 pub fn pids_events(cgroups: &[Cgroup]) -> Option<File> {
     let mut task_cgroups = cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Shared);
     task_cgroups.find_map(|cgroup| File::open(cgroup.directory.join("pids.events")).ok())

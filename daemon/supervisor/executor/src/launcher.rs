@@ -25,7 +25,7 @@ pub struct Launcher {
 }
 
 impl Launcher {
-    /// Prepares the start of a task that needs the launcher.
+    /// Prepares the launcher for a task. Returns `None` if the task has no container and no mounts.
     pub fn for_task(spec: &TaskSpec) -> Result<Option<Self>, StartFailure> {
         if spec.container.is_none() && spec.mounts.is_empty() {
             return Ok(None);
@@ -38,7 +38,7 @@ impl Launcher {
 
     /// Executes the launcher in the forked child. Returns only on an error.
     pub fn execute(&self, socket: &UnixStream) -> StartFailure {
-        // The executor's own connection occupies this descriptor, so `socket` cannot.
+        // The executor's own connection occupies `CONTROL_FD`, so `socket` never has that descriptor number.
         let error = match sys::duplicate_to(socket, CONTROL_FD) {
             Ok(()) => seal::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
             Err(error) => error,

@@ -14,7 +14,7 @@ use crate::report::{Stage, StartFailure};
 use crate::spec::Command;
 
 use crate::seccomp;
-use crate::sys::{self, security as kernel};
+use crate::sys::{self, security};
 
 /// Switches to the container's user, capabilities and working directory.
 pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), StartFailure> {
@@ -23,7 +23,7 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), S
     if container.privileged == PrivilegeMode::Privileged {
         // Root may itself lack capabilities, in a container or under a restricted unit.
         let available =
-            kernel::permitted_capabilities().map_err(StartFailure::in_container_step("read capabilities"))?;
+            security::permitted_capabilities().map_err(StartFailure::in_container_step("read capabilities"))?;
         bounding.retain(|number| available >> number & 1 == 1);
     }
     let ambient = if *uid == 0 { BTreeSet::new() } else { capability_numbers(&container.ambient_capabilities)? };
@@ -31,21 +31,21 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), S
     let filter_needs_sys_admin = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
     let filter_capabilities = if filter_needs_sys_admin { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
     for number in (0..CAPABILITIES.len() as u32).filter(|number| !bounding.contains(number)) {
-        kernel::drop_from_bounding(number)
+        security::drop_from_bounding(number)
             .map_err(StartFailure::in_container_step(format_args!("drop {}", CAPABILITIES[number as usize])))?;
     }
     if filter_needs_sys_admin || !ambient.is_empty() {
-        kernel::keep_capabilities().map_err(StartFailure::in_container_step("keep capabilities"))?;
+        security::keep_capabilities().map_err(StartFailure::in_container_step("keep capabilities"))?;
     }
     sys::set_user(*uid, *gid, groups)
         .map_err(|error| StartFailure::from_io(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
-    let to_mask = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |to_mask, number| to_mask | 1 << number);
+    let to_mask = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |mask, number| mask | 1 << number);
     let (permitted, inheritable) =
         if *uid == 0 { (to_mask(&bounding), 0) } else { (to_mask(&ambient), to_mask(&ambient)) };
-    kernel::set_capabilities(permitted | filter_capabilities, inheritable)
+    security::set_capabilities(permitted | filter_capabilities, inheritable)
         .map_err(StartFailure::in_container_step("set capabilities"))?;
     for number in ambient {
-        kernel::raise_ambient(number)
+        security::raise_ambient(number)
             .map_err(StartFailure::in_container_step(format_args!("keep {}", CAPABILITIES[number as usize])))?;
     }
     // A /proc symlink can lead outside the root, where the working directory has no valid path.
@@ -54,7 +54,7 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), S
         .map_err(|error| StartFailure::from_io_at_path(Stage::WorkingDirectory, &error, &command.working_directory))?;
     sys::set_umask(command.umask);
     if container.new_privileges == NewPrivileges::Deny {
-        kernel::set_no_new_privs().map_err(StartFailure::in_container_step("set no_new_privs"))?;
+        security::set_no_new_privs().map_err(StartFailure::in_container_step("set no_new_privs"))?;
     }
     Ok(())
 }
@@ -67,7 +67,7 @@ pub fn install_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFail
         Seccomp::Default => default_program(&capability_numbers(&container.capabilities)?)?,
         Seccomp::Program(instructions) => to_sock_filters(instructions),
     };
-    kernel::install_seccomp_filter(&program).map_err(StartFailure::in_container_step("install the seccomp filter"))
+    security::install_seccomp_filter(&program).map_err(StartFailure::in_container_step("install the seccomp filter"))
 }
 
 /// Installs the default filter for the init of a filtered container, because a job's filter may block calls that init
@@ -75,7 +75,7 @@ pub fn install_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFail
 pub fn install_init_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFailure> {
     match container.seccomp {
         Seccomp::Off => Ok(()),
-        _ => kernel::install_seccomp_filter(&default_program(&BTreeSet::new())?)
+        _ => security::install_seccomp_filter(&default_program(&BTreeSet::new())?)
             .map_err(StartFailure::in_container_step("install the seccomp filter of the init process")),
     }
 }

@@ -79,8 +79,8 @@ fn resolve_program(command: &Command, container: &ContainerSpec) -> Result<PathB
     let name = &command.program;
     let program_error = |errno, detail: String| StartFailure { stage: Stage::Program, errno, context: detail };
     let has_slash = name.as_os_str().as_bytes().contains(&b'/');
-    let variable = command.env.iter().find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
-    let path = variable.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH.as_bytes());
+    let path_variable = command.env.iter().find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
+    let path = path_variable.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH.as_bytes());
     let mut candidates: Vec<PathBuf> = Vec::new();
     if name.is_absolute() {
         candidates.push(name.clone());

@@ -67,7 +67,7 @@ struct Executor {
     pids_events: Option<std::fs::File>,
     /// The last reported loss, the time of that report, and the delay until the next one.
     reported_loss: Option<(Loss, Instant, Duration)>,
-    /// The task's dynamic user.
+    /// The reservation of the task's dynamic user ID.
     user: Option<Reservation>,
 }
 
@@ -196,8 +196,8 @@ impl Executor {
                     return self.finish(None);
                 }
                 if leftovers == KillOutcome::PermissionDenied && exited_at.elapsed() > KILL_WAIT {
-                    let leftovers = "the task left processes of another user, which the agent is not permitted to kill";
-                    return self.finish(Some(leftovers.to_owned()));
+                    let message = "the task left processes of another user, which the agent is not permitted to kill";
+                    return self.finish(Some(message.to_owned()));
                 }
                 // A process blocked in the kernel may resume writing when its disk responds, so the task must not
                 // restart before it is gone.

@@ -276,7 +276,7 @@ fn wait(pid: i32, flags: libc::c_int) -> WaitOutcome {
         (pid, usage)
     };
     let to_duration =
-        |to_duration: libc::timeval| Duration::new(to_duration.tv_sec as u64, to_duration.tv_usec as u32 * 1000);
+        |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
     match pid {
         0 => WaitOutcome::Running,
         pid if pid > 0 => WaitOutcome::Exited(ChildExit {

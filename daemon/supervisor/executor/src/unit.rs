@@ -53,7 +53,7 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
         // Enable them one by one, so that one rejection does not affect the others.
         controllers.iter().for_each(|controller| drop(fs::write(&control, controller)));
     }
-    let value = |file: &str| {
+    let read_setting = |file: &str| {
         let text = fs::read_to_string(unit.join(file)).ok()?;
         let value = match text.trim().parse::<u64>() {
             // The unit's limit counts the executor, too.
@@ -62,7 +62,7 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
         };
         Some((file.to_owned(), value, Requirement::Optional))
     };
-    Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"].into_iter().filter_map(value).collect())
+    Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"].into_iter().filter_map(read_setting).collect())
 }
 
 /// Finds a unit's cgroups in `/proc/self/cgroup`, skipping v1 controllers that systemd does not use for it. Returns
@@ -91,12 +91,12 @@ fn find_unit_cgroups(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
 
 /// Returns the cgroup path in one hierarchy, relative to its root, if it belongs to the unit.
 fn unit_cgroup_path(text: &str, controller: &str, unit: &str) -> Option<PathBuf> {
-    let line = text.lines().find_map(|line| {
+    let path = text.lines().find_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
         controllers.split(',').any(|name_in_list| name_in_list == controller).then_some(path)
     })?;
-    let path = Path::new(line);
+    let path = Path::new(path);
     let name = path.file_name()?.to_str()?;
     // systemd prefixes an underscore to names that start with one or that could clash with a kernel file (`memory.x`).
     let is_unit = name == unit || name.strip_prefix('_') == Some(unit);

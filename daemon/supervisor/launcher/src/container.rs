@@ -21,7 +21,7 @@ use nix::unistd::{chroot, fchdir};
 use nomadd_executor::container::{ContainerSpec, RootSwitch, Source};
 use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::TaskSpec;
-use nomadd_executor::sys::mount::{self as tree, MountScope};
+use nomadd_executor::sys::mount::{self as mount_api, MountScope};
 
 use crate::config::{CgroupVersion, Config};
 use crate::diagnostics::ErrorLog;
@@ -46,7 +46,7 @@ pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>)
     // libcontainer's own bind of the root inherits the attribute.
     scratch::bind(&root, &root, MountScope::Recursive)
         .and_then(|()| {
-            tree::set_attributes(paths::open(&root)?, plan::device_attribute(&container), MountScope::Recursive)
+            mount_api::set_attributes(paths::open(&root)?, plan::device_attribute(&container), MountScope::Recursive)
         })
         .map_err(StartFailure::in_container_step(format_args!("mount the root {}", root.display())))?;
     let config = Config::new(&container, &root, &cgroup, version)?;
@@ -57,10 +57,8 @@ pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>)
     guard::ensure_hierarchies_are_hidden()?;
     let log = ErrorLog::install(&Path::new(BUNDLE).join("errors"))
         .map_err(StartFailure::in_container_step("open the launcher's log"))?;
-    let container = build_and_start(init, pivot).map_err(|error| log.to_start_failure(&error))?;
-    container
-        .pid()
-        .map(|pid| pid.as_raw())
+    let started = build_and_start(init, pivot).map_err(|error| log.to_start_failure(&error))?;
+    started.pid().map(|pid| pid.as_raw())
         .ok_or_else(|| StartFailure::from_message(Stage::Launcher, "the container has no process"))
 }
 

@@ -20,7 +20,7 @@ use nomadd_executor::container::{
 use nomadd_executor::program::{self, SignalTarget};
 use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::Command;
-use nomadd_executor::sys::mount::{self as tree, MountScope};
+use nomadd_executor::sys::mount::{self as mount_api, MountScope};
 use nomadd_executor::sys::{self, security};
 use nomadd_executor::{handshake, netns, privileges};
 
@@ -115,13 +115,13 @@ impl Task {
         let masks = self.make_masks_writable(&root);
         self.volumes.install(&root, &self.proc)?;
         for mask in masks {
-            tree::set_attributes(mask, tree::READ_ONLY, MountScope::Single)
+            mount_api::set_attributes(mask, mount_api::READ_ONLY, MountScope::Single)
                 .map_err(StartFailure::in_container_step("make the masked paths read-only"))?;
         }
         // A failure is reported later, when the directory is entered.
         drop(paths::open_or_create(&root, &self.command.working_directory, FileKind::Directory));
         if container.root_access == Access::ReadOnly {
-            tree::set_attributes(&root, tree::READ_ONLY, MountScope::Single)
+            mount_api::set_attributes(&root, mount_api::READ_ONLY, MountScope::Single)
                 .map_err(StartFailure::in_container_step("make the root read-only"))?;
         }
         Ok(())
@@ -149,7 +149,7 @@ fn restrict_dev(dev: DevSetup) -> io::Result<()> {
     }
     // This symlink points to a masked path.
     drop(fs::remove_file("/dev/kcore"));
-    tree::set_attributes(paths::open(Path::new("/dev"))?, tree::NO_DEVICES, MountScope::Single)
+    mount_api::set_attributes(paths::open(Path::new("/dev"))?, mount_api::NO_DEVICES, MountScope::Single)
 }
 
 /// Mounts each v1 hierarchy read-only. One that cannot be mounted is skipped, since programs tolerate a missing

@@ -58,7 +58,7 @@ pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
         // the device be written, but protects the host's node.
         let default = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
         let configured =
-            container.devices.iter().map(|plan_device| (plan_device.host.as_path(), plan_device.target.as_path()));
+            container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
         let plan_device =
             |(host, target)| plan_mount(non_recursive_bind(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
         plan.extend(default.chain(configured).map(plan_device));

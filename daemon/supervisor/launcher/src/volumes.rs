@@ -1,5 +1,5 @@
-//! Mounts volumes with nix, for every driver. Sources are bound into a scratch tmpfs while the host's paths are still
-//! there, and moved to their targets once the task has its root. Both ends are descriptors, never paths that a job controls.
+//! Mounts volumes for every driver. Sources are bound into a scratch tmpfs while the host's paths are still reachable,
+//! and moved to their targets once the task has its root. Both ends are descriptors, never paths that a job controls.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +12,7 @@ use nix::sys::stat::fstat;
 use nix::unistd::{chdir, fchdir};
 use nomadd_executor::container::{Mount, Recursion, Source};
 use nomadd_executor::report::StartFailure;
-use nomadd_executor::sys::mount::{self as tree, MountScope};
+use nomadd_executor::sys::mount::{self as mount_api, MountScope};
 
 use crate::mirror;
 use crate::paths::{self, FileKind, Resolve, proc_fd_path};
@@ -51,7 +51,7 @@ impl Volumes {
     pub fn install(&self, root: &OwnedFd, proc: &OwnedFd) -> Result<(), StartFailure> {
         let attach = || {
             fchdir(proc)?;
-            tree::attach(&self.tree, paths::open_beneath(root, Path::new(MOUNT_POINT), Resolve::NoSymlinks)?)
+            mount_api::attach(&self.tree, paths::open_beneath(root, Path::new(MOUNT_POINT), Resolve::NoSymlinks)?)
         };
         attach().map_err(StartFailure::in_container_step("set up the staging area for mounts"))?;
         let mut mirrors = Vec::new();
@@ -59,7 +59,7 @@ impl Volumes {
             self.move_to_target(index, planned, root, &mut mirrors).map_err(mount_error(&planned.mount))?;
         }
         for mirror in mirrors {
-            tree::set_attributes(mirror, tree::READ_ONLY, MountScope::Single)
+            mount_api::set_attributes(mirror, mount_api::READ_ONLY, MountScope::Single)
                 .map_err(StartFailure::in_container_step("make a mount point's parent read-only"))?;
         }
         let result = umount2(&proc_fd_path(&self.tree), MntFlags::MNT_DETACH).and_then(|()| chdir("/"));
@@ -123,7 +123,7 @@ fn stage_mount(planned: &PlannedMount, source_fd: Option<OwnedFd>, staging_path:
         (None, _) => return Err(Errno::EINVAL.into()),
     }
     // A remount would leave the mounts below a read-only volume writable.
-    tree::set_attributes(paths::open(staging_path)?, planned.attributes, MountScope::Recursive)
+    mount_api::set_attributes(paths::open(staging_path)?, planned.attributes, MountScope::Recursive)
 }
 
 fn mount_error(mount: &Mount) -> impl FnOnce(io::Error) -> StartFailure {

@@ -48,7 +48,8 @@ impl Hierarchies {
             let (Some(path), Some(kind), Some(options)) = (fields.next(), fields.next(), fields.next()) else {
                 continue;
             };
-            // The kernel writes a space in a path as \040; no host mounts its cgroups there.
+            // The kernel escapes a space in a path as \040. That is not decoded, because no host mounts its cgroups at
+            // such a path.
             let path = PathBuf::from(path);
             match kind {
                 "cgroup2" if hierarchies.unified.is_none() => {
