@@ -1,7 +1,8 @@
 //! The placer: selects a node for each allocation of a group, and tracks the resources that the plan uses and frees.
 //!
-//! One `Placer` serves an evaluation. It borrows the fleet and restores it when dropped. One `PlacementRun` serves a group: it
-//! holds the ranked feasible nodes, the allocation counts, and the reason that each other node is excluded.
+//! One `Placer` serves an evaluation. It borrows the fleet and restores it when dropped. One `PlacementRun` serves a
+//! group: it holds the ranked feasible nodes, the allocation counts, and the reason that each other node is excluded. A
+//! row is a node's index in the fleet.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -70,7 +71,7 @@ pub struct PlacementRequest {
     pub penalized_rows: Vec<u32>,
     /// The row to try first (a sticky disk).
     pub preferred: Option<u32>,
-    /// The number in its name.
+    /// The index in the allocation's name.
     pub index: u64,
     /// Whether to produce placement metrics.
     pub detailed: bool,

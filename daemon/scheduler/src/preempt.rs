@@ -242,7 +242,7 @@ fn choose_victims(
             .enumerate()
             .filter(|(_, victim)| victim.priority == lowest)
             .map(|(position, victim)| (position, cost(victim)))
-            .min_by(|remaining, right| remaining.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal))?;
+            .min_by(|left, right| left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal))?;
         let victim = remaining.remove(position);
         free = free.plus(victim.amount);
         needed = needed.minus(victim.amount);
@@ -252,12 +252,7 @@ fn choose_victims(
     chosen.sort_by_key(|victim| Reverse(victim.priority));
     chosen.retain(|victim| {
         let free_without_victim = free.minus(victim.amount);
-        let needed = !is_enough(free_without_victim);
-        if !needed {
-            free = free_without_victim;
-        }
-        needed
-    });
+        let is_needed = !is_enough(free_without_victim); if !is_needed { free = free_without_victim; } is_needed });
     Some(chosen)
 }
 

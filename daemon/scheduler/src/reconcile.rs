@@ -116,11 +116,11 @@ pub enum Update {
 /// An allocation to place.
 #[derive(Debug, Clone)]
 pub struct PendingPlacement {
-    /// The number in its name.
+    /// The index in the allocation's name.
     pub index: u64,
     /// The allocation that it replaces.
     pub previous: Option<Arc<Allocation>>,
-    /// Whether the predecessor failed. Its node is then penalised, and the attempt is recorded.
+    /// Whether the predecessor failed. Its node is then penalized, and the attempt is recorded.
     pub reschedule: bool,
     /// If set, the predecessor is stopped with this description, but only if the placement succeeds.
     pub stops_previous: Option<&'static str>,

@@ -243,10 +243,10 @@ fn current_deployment<'a>(state: &'a State, job: &Job) -> Option<&'a Deployment>
     deployment::current(Some(job), latest).0
 }
 
-fn explain_deployment(cluster: &State, rollout: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
-    let Some(state) = rollout.task_groups.get(&group.name) else { return };
+fn explain_deployment(state: &State, rollout: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
+    let Some(group_state) = rollout.task_groups.get(&group.name) else { return };
     if deployment::is_canarying(Some(rollout), &group.name) {
-        let (healthy, desired) = (cluster.healthy_canaries(state), state.desired_canaries);
+        let (healthy, desired) = (state.healthy_canaries(group_state), group_state.desired_canaries);
         explanation
             .reasons
             .push(format!("the update waits for a promotion; {healthy} of {desired} canaries are healthy"));
@@ -255,11 +255,10 @@ fn explain_deployment(cluster: &State, rollout: &Deployment, group: &TaskGroup, 
             explanation.suggestions.push(format!("promote them with {promote}"));
         }
     }
-    let waiting = state.placed_allocs - state.healthy_allocs - state.unhealthy_allocs;
-    if state.unhealthy_allocs > 0 {
+    let waiting = group_state.placed_allocs - group_state.healthy_allocs - group_state.unhealthy_allocs; if group_state.unhealthy_allocs > 0 {
         explanation
             .reasons
-            .push(format!("{} of the new version are unhealthy, so no more are replaced", state.unhealthy_allocs));
+            .push(format!("{} of the new version are unhealthy, so no more are replaced", group_state.unhealthy_allocs));
     } else if waiting > 0 && group.update.as_ref().is_some_and(|update| update.health_check == "manual") {
         explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set manually"));
         explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", rollout.id));
@@ -269,7 +268,7 @@ fn explain_deployment(cluster: &State, rollout: &Deployment, group: &TaskGroup, 
             .reasons
             .push(format!("{waiting} of the new version have not been healthy for {min_healthy_time} yet"));
     } else if explanation.reasons.is_empty() {
-        let (healthy, total) = (state.healthy_allocs, state.desired_total);
+        let (healthy, total) = (group_state.healthy_allocs, group_state.desired_total);
         explanation.reasons.push(format!("{healthy} of {total} of the new version are healthy so far"));
     }
 }

@@ -149,28 +149,26 @@ const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Decides the next actions, with at most one change of voters. All times must come from the monotonic clock, because
 /// the wall clock of a host that has just booted may be stepped.
-pub fn decide(
-    status: &BTreeMap<ServerId, ServerStatus>,
+pub fn decide(servers: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
     history: &mut HealthHistory,
     now: Time,
 ) -> Vec<Action> {
-    track_since(&mut history.healthy_since, status, now, |status| is_healthy(status, settings));
-    track_since(&mut history.missing_since, status, now, |status| status.gossip_status != Some(GossipStatus::Alive));
+    track_since(&mut history.healthy_since, servers, now, |status| is_healthy(status, settings));
+    track_since(&mut history.missing_since, servers, now, |status| status.gossip_status != Some(GossipStatus::Alive));
     let mut actions = Vec::new();
-    for (id, server) in status {
-        match (&server.raft_member, server.gossip_status) {
-            (None, Some(GossipStatus::Alive)) => actions.push(Action::Add(*id, server.server.clone())),
-            (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != server.server => {
+    for (id, status) in servers { match (&status.raft_member, status.gossip_status) {
+            (None, Some(GossipStatus::Alive)) => actions.push(Action::Add(*id, status.server.clone())),
+            (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != status.server => {
                 // A new server contacts the leader at its address in the Raft configuration, so that address is
                 // corrected first.
                 let position = if raft_member.leader { 0 } else { actions.len() };
-                actions.insert(position, Action::UpdateAddress(*id, server.server.clone()));
+                actions.insert(position, Action::UpdateAddress(*id, status.server.clone()));
             }
             _ => {}
         }
     }
-    match decide_voter_change(status, settings, history, now) {
+    match decide_voter_change(servers, settings, history, now) {
         // A leaving server waits only briefly for its removal, so unresponsive new servers must not delay it.
         Some(removal @ Action::Remove(..)) => actions.insert(0, removal),
         promotion => actions.extend(promotion),
@@ -180,41 +178,35 @@ pub fn decide(
 
 /// Tracks since when a condition has held for each server.
 fn track_since(
-    since: &mut BTreeMap<ServerId, Time>,
-    status: &BTreeMap<ServerId, ServerStatus>,
+    since: &mut BTreeMap<ServerId, Time>, servers: &BTreeMap<ServerId, ServerStatus>,
     now: Time,
     condition: impl Fn(&ServerStatus) -> bool,
 ) {
-    since.retain(|id, _| status.get(id).is_some_and(&condition));
-    for (id, _) in status.iter().filter(|(_, status)| condition(status)) {
+    since.retain(|id, _| servers.get(id).is_some_and(&condition));
+    for (id, _) in servers.iter().filter(|(_, status)| condition(status)) {
         since.entry(*id).or_insert(now);
     }
 }
 
-fn decide_voter_change(
-    status: &BTreeMap<ServerId, ServerStatus>,
+fn decide_voter_change(servers: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
     history: &HealthHistory,
     now: Time,
 ) -> Option<Action> {
     let members = || {
-        status
-            .iter()
-            .filter_map(|(id, status)| status.raft_member.as_ref().map(|raft_member| (*id, status, raft_member)))
+        servers.iter().filter_map(|(id, status)| status.raft_member.as_ref().map(|raft_member| (*id, status, raft_member)))
     };
     let voter_count = members().filter(|(_, _, raft_member)| raft_member.voter).count();
     // A server that announced its leave is removed at once.
-    for (id, server, raft_member) in members().filter(|(_, _, raft_member)| !raft_member.leader) {
-        let has_left = server.gossip_status == Some(GossipStatus::Left);
+    for (id, status, raft_member) in members().filter(|(_, _, raft_member)| !raft_member.leader) {
+        let has_left = status.gossip_status == Some(GossipStatus::Left);
         if has_left && (!raft_member.voter || voter_count > 1) {
             return Some(Action::Remove(id, "it left the cluster"));
         }
     }
-    let promoted = members().find(|(id, server, raft_member)| {
-        let since = history.healthy_since.get(id).map(|since| now.since(*since));
+    let promoted = members().find(|(id, status, raft_member)| { let healthy_for = history.healthy_since.get(id).map(|since| now.since(*since));
         !raft_member.voter
-            && server.gossip_status == Some(GossipStatus::Alive)
-            && since.is_some_and(|since| since >= settings.server_stabilization_time)
+            && status.gossip_status == Some(GossipStatus::Alive) && healthy_for.is_some_and(|elapsed| elapsed >= settings.server_stabilization_time)
     });
     if let Some((id, ..)) = promoted {
         return Some(Action::Promote(id));
@@ -223,9 +215,9 @@ fn decide_voter_change(
         return None;
     }
     let stabilization_time = settings.server_stabilization_time;
-    let is_dead = |id: ServerId, server: &ServerStatus, raft_member: &RaftMember| {
+    let is_dead = |id: ServerId, status: &ServerStatus, raft_member: &RaftMember| {
         // Wait before removing a failed server, because it may only be restarting.
-        let timeout = match server.gossip_status {
+        let timeout = match status.gossip_status {
             Some(GossipStatus::Alive | GossipStatus::Left) => return false,
             Some(GossipStatus::Failed) => stabilization_time,
             None => stabilization_time.max(UNKNOWN_SERVER_TIMEOUT),
@@ -236,14 +228,13 @@ fn decide_voter_change(
         has_timed_out && raft_member.last_contact.is_none_or(|elapsed| elapsed >= stabilization_time.to_std())
     };
     let unhealthy_voters =
-        members().filter(|(_, server, raft_member)| raft_member.voter && !is_healthy(server, settings)).count();
+        members().filter(|(_, status, raft_member)| raft_member.voter && !is_healthy(status, settings)).count();
     // The remaining voters must be a quorum of the current ones, and at least `min_quorum`.
     let keeps_quorum = |remaining: usize| {
         remaining as u64 >= settings.min_quorum && remaining >= 2 && (voter_count - unhealthy_voters) * 2 > voter_count
     };
     members()
-        .find(|(id, server, raft_member)| {
-            is_dead(*id, server, raft_member)
+        .find(|(id, status, raft_member)| { is_dead(*id, status, raft_member)
                 && !raft_member.leader
                 && (!raft_member.voter || keeps_quorum(voter_count - 1))
         })
@@ -276,13 +267,12 @@ mod tests {
         decide(servers, &Settings::default(), history, time_at(seconds))
     }
     /// Sets a server's gossip status and its last contact.
-    fn set_status(
-        status: &mut BTreeMap<ServerId, ServerStatus>,
+    fn set_status(servers: &mut BTreeMap<ServerId, ServerStatus>,
         number: u8,
         gossip_status: Option<GossipStatus>,
         last_contact: Option<std::time::Duration>,
     ) {
-        if let Some(status) = status.get_mut(&id(number)) {
+        if let Some(status) = servers.get_mut(&id(number)) {
             status.gossip_status = gossip_status;
             status.raft_member =
                 status.raft_member.take().map(|raft_member| RaftMember { last_contact, ..raft_member });
@@ -304,7 +294,7 @@ mod tests {
         assert_eq!(decide_at(&status, &mut history, 1), []);
         assert_eq!(decide_at(&status, &mut history, 10), []);
         let mut lagging = status.clone();
-        if let Some(raft_member) = lagging.get_mut(&id(2)).and_then(|status| status.raft_member.as_mut()) {
+        if let Some(raft_member) = lagging.get_mut(&id(2)).and_then(|peer| peer.raft_member.as_mut()) {
             raft_member.lag = 1000;
         }
         assert_eq!(decide_at(&lagging, &mut history, 11), [], "lag restarts the stabilization time");
@@ -364,32 +354,29 @@ mod tests {
 
     #[test]
     fn the_leader_updates_its_own_address_before_it_adds_servers() {
-        let mut status = BTreeMap::from([(id(1), raft_peer(1, true))]);
-        status.insert(
-            id(0),
+        let mut servers = BTreeMap::from([(id(1), raft_peer(1, true))]); servers.insert(id(0),
             ServerStatus { server: server(0), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
-        if let Some(raft_member) = status.get_mut(&id(1)).and_then(|status| status.raft_member.as_mut()) {
+        if let Some(raft_member) = servers.get_mut(&id(1)).and_then(|status| status.raft_member.as_mut()) {
             raft_member.server.address = "127.0.0.1:4647".into();
         }
-        let actions = decide_at(&status, &mut HealthHistory::default(), 0);
+        let actions = decide_at(&servers, &mut HealthHistory::default(), 0);
         assert_eq!(actions, [Action::UpdateAddress(id(1), server(1)), Action::Add(id(0), server(0))]);
     }
 
     #[test]
     fn a_server_that_left_is_removed_first_and_a_changed_address_is_updated() {
-        let mut status: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
-        if let Some(status) = status.get_mut(&id(2)) {
+        let mut servers: BTreeMap<_, _> = (1..=3).map(|number| (id(number), raft_peer(number, true))).collect();
+        if let Some(status) = servers.get_mut(&id(2)) {
             status.gossip_status = Some(GossipStatus::Left);
         }
-        if let Some(status) = status.get_mut(&id(3)) {
+        if let Some(status) = servers.get_mut(&id(3)) {
             status.server.address = "10.0.0.9:4647".into();
         }
-        status.insert(
-            id(4),
+        servers.insert(id(4),
             ServerStatus { server: server(4), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
-        let actions = decide_at(&status, &mut HealthHistory::default(), 5);
+        let actions = decide_at(&servers, &mut HealthHistory::default(), 5);
         let moved = Server { address: "10.0.0.9:4647".into(), ..server(3) };
         let expected = [
             Action::Remove(id(2), "it left the cluster"),

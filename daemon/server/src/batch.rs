@@ -172,15 +172,13 @@ fn complete_oldest<B: BatchWriter>(
 fn respond<B: BatchWriter>(
     writer: &mut B,
     outcome: Result<Committed, ProposeError>,
-    reply_to: Vec<Responder<B::Output>>,
-    metadata: B::Metadata,
-) {
+    responders: Vec<Responder<B::Output>>, metadata: B::Metadata) {
     let rejection = match outcome {
         Ok(Committed { index, response, .. }) => match response {
             Response::Refused(reason) => EndpointError::from(reason),
             response => {
                 let results = writer.outputs(index, response, metadata);
-                for (output, reply_to) in results.into_iter().zip(reply_to) {
+                for (output, reply_to) in results.into_iter().zip(responders) {
                     // The sender may have been cancelled.
                     let _ = reply_to.send(Ok(output));
                 }
@@ -189,7 +187,7 @@ fn respond<B: BatchWriter>(
         },
         Err(error) => EndpointError::from(error),
     };
-    for reply_to in reply_to {
+    for reply_to in responders {
         let _ = reply_to.send(Err(rejection.clone()));
     }
 }

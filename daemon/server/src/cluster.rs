@@ -103,9 +103,8 @@ impl Cluster {
 
     /// Why this server has no leader, if it knows: what blocks the bootstrap, or which voters are unreachable.
     pub(crate) fn no_leader_cause(&self) -> Option<String> {
-        let status = self.server_statuses();
-        let voters: Vec<&ServerStatus> = status
-            .values()
+        let statuses = self.server_statuses();
+        let voters: Vec<&ServerStatus> = statuses.values()
             .filter(|status| status.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
             .collect();
         if voters.is_empty() {

@@ -150,7 +150,7 @@ impl Filter {
         self.topic_filters
             .iter()
             .filter(|topic_filter| {
-                topic_filter.topic.as_deref().is_none_or(|topic_filter| topic_filter == topic.as_str())
+                topic_filter.topic.as_deref().is_none_or(|name| name == topic.as_str())
             })
             .any(|topic_filter| topic_filter.key.as_deref().is_none_or(|key| has_key(event, key)))
     }
@@ -327,7 +327,7 @@ impl Subscription {
         self.next_where(&|_| true).await
     }
 
-    /// [`Self::next_sequence`] with only the events that the subscriber may see.
+    /// [`Self::next_line`] with only the events that the subscriber may see.
     pub async fn next_where(
         &mut self,
         is_visible: &(dyn Fn(&Event) -> bool + Sync),
@@ -370,7 +370,7 @@ pub(crate) async fn ingest_loop(server: Server) {
     let mut applied = server.raft().events();
     loop {
         match applied.recv().await {
-            Ok(batch) => server.events().ingest(batch),
+            Ok(entry) => server.events().ingest(entry),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "event stream lagged behind the Raft log; subscribers must resubscribe");
                 server.events().clear();

@@ -159,13 +159,11 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             set_at(&mut self.spread_tuples, row_number, tuple);
             set_at(&mut self.affinity, row_number, affinity);
             self.set_status(placer, row_number, CANDIDATE);
-            let mut score_cache = score_cache
-                .as_mut()
+            let mut cache_slot = score_cache.as_mut()
                 .and_then(|score_cache| score_cache.scores.get_mut(position))
                 .filter(|_| !row_flags.is_changed());
             // The cache holds scores only for nodes that fit, and does not cover `distinct_hosts`.
-            let cached = score_cache
-                .as_deref()
+            let cached = cache_slot.as_deref()
                 .copied()
                 .filter(|binpack_score| !binpack_score.is_nan() && ask.distinct_hosts.is_none());
             let binpack_score = match cached {
@@ -174,7 +172,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                     let Some(row) = placer.fleet.row(row_number) else { continue };
                     let Some(amount) = self.amount(placer, row_number, row) else { continue };
                     let binpack_score = binpack::fit_score(placer.algorithm, row.used.plus(amount), row.capacity);
-                    if let Some(slot) = &mut score_cache {
+                    if let Some(slot) = &mut cache_slot {
                         **slot = binpack_score;
                     }
                     binpack_score
@@ -333,7 +331,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         self.properties.update_count(node, same_group, delta > 0);
     }
 
-    /// Finds the best node for one allocation. Call `take` with the result before placing the next one.
+    /// Finds the best node for one allocation. Call `commit` with the result before placing the next one.
     pub fn place(&mut self, placer: &mut Placer<'_>, request: &PlacementRequest) -> Option<Choice> {
         // A node that lacked the previous allocation's volume may have this one's.
         let parked = std::mem::take(&mut self.volume_parked);
@@ -358,7 +356,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                 }
                 continue;
             }
-            // A penalised node still wins if its score after the penalty is higher.
+            // A penalized node still wins if its score after the penalty is higher.
             if let Some((penalised_entry, best)) = penalised.take_if(|(_, best)| *best > score)
                 && let Some(resources) = self.verify(placer, penalised_entry.row, request)
             {

@@ -120,7 +120,7 @@ mod tests {
     fn anti_affinity_and_preemption_scores_match_nomad() {
         assert!((anti_affinity(1, 4) - -0.5).abs() < 1e-12);
         assert!((anti_affinity(2, 3) - -1.0).abs() < 1e-12);
-        // net = 30 + 60/30 = 32
+        // net_priority = 30 + 60/30 = 32
         let expected = 1.0 / (1.0 + (0.0048f64 * (32.0 - 2048.0)).exp());
         assert!((preemption([30, 20, 10].into_iter()) - expected).abs() < 1e-12);
     }

@@ -189,7 +189,7 @@ impl Index {
         self.refresh_final_score(entry.bucket as usize);
     }
 
-    /// Removes a row by marking its heap entries stale.
+    /// Removes a row by marking its heap entries stale. Returns the row's new generation.
     pub fn remove(&mut self, row: u32) -> u32 {
         match self.generations.get_mut(row as usize) {
             Some(generation) => {
@@ -328,7 +328,7 @@ mod tests {
         assert_eq!((best.row, index.final_score(&best)), (1, 0.9));
         index.insert(1, 0, 2, 0.3);
         assert_eq!(index.pop().unwrap().row, 3);
-        assert_eq!(index.pop().unwrap().row, 2, "half of 1.0");
+        assert_eq!(index.pop().unwrap().row, 2, "the mean of two scores that sum to 1.0");
         index.remove(0);
         assert_eq!(index.pop().unwrap().row, 1);
         assert!(index.pop().is_none());
@@ -336,13 +336,13 @@ mod tests {
 
     #[test]
     fn near_ties_of_a_large_fleet_are_broken_by_the_seed() {
-        let first = |seed| {
+        let best_row = |seed| {
             let mut index = Index::new(vec![0; 1000], Vec::new(), seed, Spreads::new(&[], 0.0, 1));
             (0..1000).for_each(|row| index.add(row, 0, 1, 0.5 + f64::from(row) * 1e-6));
             index.build_heaps();
             index.pop().unwrap().row
         };
-        assert_eq!(first(1), first(1));
-        assert!((2..20).any(|seed| first(seed) != first(1)));
+        assert_eq!(best_row(1), best_row(1));
+        assert!((2..20).any(|seed| best_row(seed) != best_row(1)));
     }
 }

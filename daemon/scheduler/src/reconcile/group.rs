@@ -124,12 +124,10 @@ impl Reconciler<'_, '_> {
         let mut placements =
             self.placements(&partitioned, self.count(), |missing| names.next(missing, self.count() as u64));
         let Partition { untainted, migrate, rescheduled, .. } = partitioned;
-        for new in placements.iter_mut().filter(|entry| entry.previous.is_none()) {
-            new.previous = predecessors.remove(&new.index);
-        }
+        for placement in placements.iter_mut().filter(|placement| placement.previous.is_none()) { placement.previous = predecessors.remove(&placement.index); }
         let (place_count, update_count) = (placements.len(), destructive.len() + self.result.in_place.len());
         // The deployment does not wait for a disconnected allocation that has a replacement.
-        let replaced_in_place = self.result.in_place.iter().filter(|entry| is_replaced(entry)).count();
+        let replaced_in_place = self.result.in_place.iter().filter(|allocation| is_replaced(allocation)).count();
         let remaining = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
         self.result.desired.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired.reschedule_later = rescheduled.later.len() as u64;
@@ -137,7 +135,7 @@ impl Reconciler<'_, '_> {
         let mut update_order: Vec<_> = destructive.values().cloned().collect();
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
-        update_order.sort_by_cached_key(|entry| (is_serving(entry), is_unreachable(self.cx, entry), index_of(entry)));
+        update_order.sort_by_cached_key(|allocation| (is_serving(allocation), is_unreachable(self.cx, allocation), index_of(allocation)));
         let update_now = if ready { update_budget.min(update_order.len()) } else { 0 };
         self.result.desired.ignore += (update_order.len() - update_now) as u64;
         self.result.desired.destructive_update += update_now as u64;
@@ -172,7 +170,8 @@ impl Reconciler<'_, '_> {
         let mut rescheduled = Rescheduled::default();
         let mut untainted = self.partition_failed(untainted, false, &mut rescheduled);
         reconnect::reconcile(self.cx, reconnecting, &mut untainted, self.result);
-        // A replacement that is stopped in favour of its original may itself have been due for rescheduling.
+        // A replacement of a reconnected allocation that was itself due for rescheduling stays in `rescheduled`, until
+        // `stop_surplus` stops it.
         self.disconnect(disconnecting, &mut untainted, &mut rescheduled);
         self.schedule_delayed_reschedules(&rescheduled.later);
         let delayed = self.stop_lost(&lost);
@@ -197,7 +196,7 @@ impl Reconciler<'_, '_> {
             self.migrate(partitioned.migrate);
         } else {
             self.result.desired.stop += partitioned.migrate.len() as u64;
-            partitioned.migrate.values().for_each(|pending| self.result.stop(pending, reason::MIGRATING, None));
+            partitioned.migrate.values().for_each(|allocation| self.result.stop(allocation, reason::MIGRATING, None));
         }
     }
 

@@ -25,9 +25,8 @@ fn a_rolling_update_replaces_max_parallel_at_a_time_as_they_become_healthy() {
         assert_eq!(allocation.deployment_id, deployment.id);
         fixture.set_health(allocation.id, true);
     }
-    let done = fixture.evaluate("web").plan.unwrap();
-    assert_eq!(done.deployment_updates[0].status, DeploymentStatus::Successful);
-    assert_eq!(&*done.deployment_updates[0].description, "Deployment completed successfully");
+    let final_plan = fixture.evaluate("web").plan.unwrap(); assert_eq!(final_plan.deployment_updates[0].status, DeploymentStatus::Successful);
+    assert_eq!(&*final_plan.deployment_updates[0].description, "Deployment completed successfully");
 
     let second = fixture.register_and_evaluate(version("2"));
     let desired = second.annotations.unwrap().desired_tg_updates["g"].clone();
@@ -203,8 +202,8 @@ fn an_update_does_not_wait_for_a_disconnect_without_a_timeout() {
     fixture.set_node_status(disconnected.node_id, NodeStatus::Down);
     fixture.evaluate("web");
     fixture.register_and_evaluate(version("2"));
-    let desired_status_of = [first.id, disconnected.id].map(|id| fixture.state.allocation(id).unwrap().desired_status);
-    assert_eq!(desired_status_of, [DesiredStatus::Stop, DesiredStatus::Run]);
+    let desired_statuses = [first.id, disconnected.id].map(|id| fixture.state.allocation(id).unwrap().desired_status);
+    assert_eq!(desired_statuses, [DesiredStatus::Stop, DesiredStatus::Run]);
 }
 
 #[test]

@@ -140,7 +140,7 @@ fn a_disconnected_batch_job_completes_each_index_once() {
         assert_eq!(fixture.state.allocation(other.id).unwrap().desired_status, DesiredStatus::Run);
         fixture.report_killed(stopped);
         fixture.set_client_status(done, ClientStatus::Complete);
-        assert!(fixture.evaluate("web").plan.is_none(), "replaced: {replaced}");
+        assert!(fixture.evaluate("web").plan.is_none(), "replacement completed: {replaced}");
     }
 }
 

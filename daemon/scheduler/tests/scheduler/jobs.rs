@@ -227,7 +227,7 @@ fn failed_allocation_is_rescheduled_on_another_node_after_its_delay() {
     fixture.process(follow_up);
     let new = fixture.live_allocations("web");
     assert_eq!((new.len(), new[0].previous_allocation), (1, old.id));
-    assert_ne!(new[0].node_id, old.node_id, "the node where it failed is penalised");
+    assert_ne!(new[0].node_id, old.node_id, "the node where it failed is penalized");
     let tracker = new[0].reschedule_tracker.as_ref().unwrap();
     assert_eq!((tracker.events.len(), tracker.events[0].prev_alloc_id), (1, old.id));
     let old = fixture.state.allocation(old.id).unwrap();

@@ -475,8 +475,8 @@ fn host_network_of_a_port_is_interpolated_per_node() {
         let network = NetworkResource { reserved_ports: vec![port], ..NetworkResource::default() };
         web.task_groups[0].networks = vec![network];
         fixture.register_and_evaluate(web);
-        let host_ips = |alloc: &Arc<Allocation>| alloc.allocated_resources.shared.ports[0].host_ip.to_string();
-        let mut host_ips: Vec<String> = fixture.live_allocations("web").iter().map(host_ips).collect();
+        let host_ip = |alloc: &Arc<Allocation>| alloc.allocated_resources.shared.ports[0].host_ip.to_string();
+        let mut host_ips: Vec<String> = fixture.live_allocations("web").iter().map(host_ip).collect();
         host_ips.sort_unstable();
         assert_eq!(host_ips, ["192.0.2.0", "192.0.2.1"], "{key}");
     }

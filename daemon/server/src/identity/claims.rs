@@ -69,7 +69,7 @@ pub(super) fn for_task(
         if name == DEFAULT_NAME {
             task.identity.as_ref()
         } else {
-            task.identities.iter().find(|found| found.name == name)
+            task.identities.iter().find(|identity| identity.name == name)
         }
     });
     let audience = match identity {
@@ -85,13 +85,13 @@ pub(super) fn for_task(
     let requested_claims = identity.and_then(|identity| identity.extra_claims.as_deref()).unwrap_or_default();
     let optional = namespace
         .into_iter()
-        .flat_map(|found| &found.optional_extra_claims)
+        .flat_map(|namespace| &namespace.optional_extra_claims)
         .filter(|(key, _)| requested_claims.contains(key));
     let vault_identity = vault.and_then(|vault| config.identity.vaults.get(vault_cluster(vault)));
     // Later entries win, so a job's choice cannot replace what an operator requires.
     let templates = optional
-        .chain(namespace.into_iter().flat_map(|found| &found.required_extra_claims))
-        .chain(vault_identity.into_iter().flat_map(|found| &found.extra_claims));
+        .chain(namespace.into_iter().flat_map(|namespace| &namespace.required_extra_claims))
+        .chain(vault_identity.into_iter().flat_map(|identity| &identity.extra_claims));
     let node = state.node(allocation.node_id).map(AsRef::as_ref);
     let render = |template: &String| {
         let lookup = |name: &str| {
