@@ -116,7 +116,7 @@ fn unwrap_key(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static
     let wrapping = key.wrapped_keys.iter().find(|wrapping| wrapping.server_id() == keystore.server_id());
     let Some(wrapping) = wrapping else {
         return Err(
-            "what was signed or encrypted with it stays unreadable until a server that has it joins or it is imported",
+            "data signed or encrypted with it is unreadable until it is imported or a server that has it joins",
         );
     };
     keystore

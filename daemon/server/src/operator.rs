@@ -62,7 +62,7 @@ async fn apply_scheduler_configuration(server: Server, set: SchedulerConfigurati
     }
 }
 
-/// Commits a note with the next release's command, for upgrade tests. Returns its index.
+/// Commits `Rehearsal`, a command that stands in for one of the next release in upgrade tests. Returns its index.
 pub async fn commit_rehearsal(server: &Server, _caller: &Caller, note: String) -> EndpointResult<u64> {
     Ok(server.commit(Command::Rehearsal(Rehearsal { note: note.into() })).await?.index)
 }
@@ -188,8 +188,7 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
             .collect());
     };
     let (settings, healthy_since) = (server.autopilot_settings(), cluster.healthy_since());
-    let status = cluster.server_statuses();
-    let rows = status.iter().filter_map(|(id, status)| {
+    let statuses = cluster.server_statuses(); let rows = statuses.iter().filter_map(|(id, status)| {
         let raft_member = status.raft_member.as_ref()?;
         Some(ServerHealth {
             id: id.to_string(),

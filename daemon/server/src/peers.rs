@@ -27,7 +27,7 @@ use crate::server::Server;
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a small request to another server.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a bootstrap promise is binding.
+/// How long a promise to bootstrap with one particular server is binding.
 const BOOTSTRAP_PROMISE_TTL: Span = Span::from_secs(30);
 /// How long a consistent read waits for this server to apply the read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -263,9 +263,9 @@ async fn serve_read_index_waiters(server: Server) {
             return;
         }
         let index = server.read_index().await.ok();
-        for waiters in waiters {
+        for waiter in waiters {
             // The read may have been cancelled.
-            let _cancelled = waiters.send(index);
+            let _cancelled = waiter.send(index);
         }
     }
 }

@@ -35,7 +35,7 @@ pub fn failed_at(allocation: &Allocation) -> Time {
     finish_times.max().filter(|finished_at| finished_at.0 != 0).unwrap_or(Time(allocation.modify_time))
 }
 
-/// Whether the last failure is so recent that the tracker still counts it.
+/// Whether the allocation's last reschedule is within the policy's interval, and so still counts as an attempt.
 pub fn was_recently_rescheduled(policy: &ReschedulePolicy, allocation: &Allocation, now: Time) -> bool {
     let last = allocation.reschedule_tracker.as_ref().and_then(|tracker| tracker.events.last());
     last.is_some_and(|event| now.since(Time(event.reschedule_time)) < Duration(policy.interval.0.max(0)))

@@ -110,25 +110,22 @@ fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>
             take_limited(found.map(|job| job.id.to_string()))
         }
         "node_pools" => take_limited(state.node_pools().map(|pool| &pool.name).filter(name_matches).cloned()),
-        "namespaces" => take_limited(state.namespaces().map(|found| &found.name).filter(name_matches).cloned()),
+        "namespaces" => take_limited(state.namespaces().map(|namespace| &namespace.name).filter(name_matches).cloned()),
         "plugins" | "volumes" | "host_volumes" | "vars" => {
-            take_limited(storage_objects(state, scope).map(|found| found.id).filter(|id| id.starts_with(prefix)))
+            take_limited(storage_objects(state, scope).map(|object| object.id).filter(|id| id.starts_with(prefix)))
         }
         _ if !is_uuid_prefix(prefix) => (Vec::new(), false),
         "allocs" => {
-            let found = state.allocations_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
-            take_limited(found.map(|found| found.id.to_string()))
+            let found = state.allocations_by_prefix(prefix).filter(|alloc| is_in_scope(&alloc.namespace)); take_limited(found.map(|alloc| alloc.id.to_string()))
         }
         "nodes" => {
-            take_limited(state.nodes_by_prefix(prefix).filter(|_| is_in_scope("")).map(|found| found.id.to_string()))
+            take_limited(state.nodes_by_prefix(prefix).filter(|_| is_in_scope("")).map(|node| node.id.to_string()))
         }
         "evals" => {
-            let found = state.evaluations_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
-            take_limited(found.map(|found| found.id.to_string()))
+            let found = state.evaluations_by_prefix(prefix).filter(|eval| is_in_scope(&eval.namespace)); take_limited(found.map(|eval| eval.id.to_string()))
         }
         "deployment" => {
-            let found = state.deployments_by_prefix(prefix).filter(|found| is_in_scope(&found.namespace));
-            take_limited(found.map(|found| found.id.to_string()))
+            let found = state.deployments_by_prefix(prefix).filter(|deployment| is_in_scope(&deployment.namespace)); take_limited(found.map(|deployment| deployment.id.to_string()))
         }
         "scaling_policy" => {
             let groups = state.jobs().filter(|job| is_in_scope(&job.namespace)).flat_map(|job| &job.task_groups);
@@ -170,7 +167,7 @@ fn storage_objects<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item
             state.variables().map(move |stored| named(&stored.meta.path, &stored.meta.path, &stored.meta.namespace)),
         ),
     };
-    objects.filter(move |stored| scope.contains(&stored.namespace, &stored.id))
+    objects.filter(move |object| scope.contains(&object.namespace, &object.id))
 }
 
 fn take_limited(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {
@@ -241,7 +238,7 @@ mod tests {
             fuzzy(&state(), "default", &request)
         };
         let found = fuzzy_search("WEB").unwrap();
-        let names: Vec<_> = found.matches["jobs"].iter().map(|found| found.id.as_str()).collect();
+        let names: Vec<_> = found.matches["jobs"].iter().map(|hit| hit.id.as_str()).collect();
         assert_eq!(names, ["web", "website"]);
         assert_eq!(found.matches["services"][0].scope, ["default", "web", "g"]);
         assert_eq!(found.matches["nodes"][0].id, "webhost");

@@ -39,7 +39,8 @@ use crate::worker::{self, EvaluationWrites};
 /// The number of writes of each kind that may be queued.
 const BATCH_QUEUE_CAPACITY: usize = 4096;
 
-/// How often, and how many times, a write checks whether the command set was raised.
+/// The interval between a write's checks of whether the command set was raised. It gives up after `COMMAND_SET_CHECKS`
+/// of them.
 const COMMAND_SET_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 const COMMAND_SET_CHECKS: usize = 1200;
 
@@ -92,8 +93,8 @@ impl Server {
     /// Starts a server on an open Raft log. It starts the leader's loops when it is elected.
     pub fn start(config: Config, raft: Raft, runtime: Runtime) -> Result<Self, StartError> {
         let keystore = Keystore::open(&config.directory, config.id.clone())?;
-        let plans = PlanWriter { raft: raft.clone(), seeds: runtime.seeds.clone() };
-        let (plans, write_plans) = BatchQueue::new(plans, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let plan_writer = PlanWriter { raft: raft.clone(), seeds: runtime.seeds.clone() };
+        let (plans, write_plans) = BatchQueue::new(plan_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
         let (evaluations, write_evaluations) = BatchQueue::new(EvaluationWrites, raft.clone(), BATCH_QUEUE_CAPACITY);
         let updates = ClientUpdates { raft: raft.clone(), runtime: runtime.clone() };
         let (client_updates, write_updates) = BatchQueue::new(updates, raft.clone(), BATCH_QUEUE_CAPACITY);

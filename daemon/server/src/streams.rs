@@ -158,33 +158,28 @@ impl Streams {
         let is_report_due = |last_reported: Option<Instant>| {
             last_reported.is_none_or(|last_reported| now.duration_since(last_reported) >= REPORT_INTERVAL)
         };
-        ended_streams.retain(|_, ended_streams| now.duration_since(ended_streams.ended_at) < ENDED_STREAM_RETENTION);
+        ended_streams.retain(|_, stream| now.duration_since(stream.ended_at) < ENDED_STREAM_RETENTION);
         let open = nodes.iter_mut().filter_map(|(node, open)| {
             let idle_time = open.link.idle_time();
             let unresponsive = UnresponsiveNode { node: *node, idle_time, end: open.link.end() };
             (idle_time.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
                 .then_some((unresponsive, &mut open.last_reported))
         });
-        let ended = ended_streams.iter_mut().filter_map(|(node, ended_streams)| {
-            let may_reopen =
-                ended_streams.end == LinkEnd::Closed && now.duration_since(ended_streams.ended_at) < REOPEN_TIMEOUT;
+        let ended = ended_streams.iter_mut().filter_map(|(node, stream)| { let may_reopen = stream.end == LinkEnd::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
             let unresponsive = UnresponsiveNode {
                 node: *node,
-                idle_time: now.duration_since(ended_streams.last_message_at),
-                end: Some(ended_streams.end),
+                idle_time: now.duration_since(stream.last_message_at), end: Some(stream.end),
             };
-            (!may_reopen && is_report_due(ended_streams.last_reported))
-                .then_some((unresponsive, &mut ended_streams.last_reported))
+            (!may_reopen && is_report_due(stream.last_reported)).then_some((unresponsive, &mut stream.last_reported))
         });
-        let mut unresponsive: Vec<_> = open.chain(ended).collect();
+        let mut due: Vec<_> = open.chain(ended).collect();
         // Unreported nodes come first, then those reported longest ago, so that none is starved.
-        unresponsive.sort_by_key(|(_, last_reported)| **last_reported);
-        unresponsive.truncate(limit);
+        due.sort_by_key(|(_, last_reported)| **last_reported); due.truncate(limit);
         let mark_reported = |(unresponsive, last_reported): (UnresponsiveNode, &mut Option<Instant>)| {
             *last_reported = Some(now);
             unresponsive
         };
-        unresponsive.into_iter().map(mark_reported).collect()
+        due.into_iter().map(mark_reported).collect()
     }
 
     /// Whether the node is connected here.

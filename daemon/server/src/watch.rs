@@ -144,7 +144,7 @@ fn is_encrypted(key: &DataKey) -> bool {
     matches!(key, DataKey::Variable { .. } | DataKey::Variables { .. } | DataKey::Kv { .. } | DataKey::KvTree { .. })
 }
 
-/// Whether one of these tasks may read a single value. Lists are filtered instead.
+/// Whether the rules of any of a node's tasks allow reading a single value. Lists are filtered instead.
 fn may_read(rules: &[Arc<Acl>], key: &DataKey) -> bool {
     match key {
         DataKey::Variable { namespace, path } => {

@@ -262,7 +262,7 @@ async fn process(
 ) -> EndpointResult<Vec<Evaluation>> {
     let evaluation = &delivery.evaluation;
     let max_attempts = nomadd_scheduler::max_attempts(evaluation.kind.parse().unwrap_or_default());
-    let (mut failed, mut min_index) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
+    let (mut failed_attempts, mut min_index) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
     loop {
         let started = std::time::Instant::now();
         // Hold no state snapshot during the commit: it would keep replaced objects in memory, and this worker would
@@ -274,7 +274,7 @@ async fn process(
         metrics::histogram!("nomad.nomad.worker.wait_for_index").record(started.elapsed().as_secs_f64() * 1e3);
         // Workers agree on the best nodes, and can repeatedly take the last capacity from each other. A worker whose
         // plan was rejected without progress therefore retries under an exclusive lock.
-        let _retry_guard = if failed == 0 {
+        let _retry_guard = if failed_attempts == 0 {
             PlanRetryGuard::Shared(server.plan_retry_lock().read().await)
         } else {
             PlanRetryGuard::Exclusive(server.plan_retry_lock().write().await)
@@ -306,8 +306,7 @@ async fn process(
             return Ok(updates);
         }
         metrics::counter!("nomad.nomad.plan.node_rejected").increment(result.rejected_nodes.len() as u64);
-        failed = if placed > 0 { 0 } else { failed + 1 };
-        if failed >= max_attempts {
+        failed_attempts = if placed > 0 { 0 } else { failed_attempts + 1 }; if failed_attempts >= max_attempts {
             let context = scheduler_context(server, target);
             let Outcome { evaluation: failed, mut created, .. } =
                 nomadd_scheduler::max_attempts_outcome(&updated, max_attempts, &context);
@@ -395,12 +394,12 @@ async fn submit(
         return with_timeout(RPC_TIMEOUT, rpc).await.map_err(|error| EndpointError::refused(error.to_string()));
     }
     let (queue, id) = (server.queue(), delivery.evaluation.id);
-    let stale = |stale: crate::broker::StaleDelivery| EndpointError::refused(stale.to_string());
-    let pause_guard = queue.pause_guard(id, delivery.token).map_err(stale)?;
+    let stale_error = |stale: crate::broker::StaleDelivery| EndpointError::refused(stale.to_string());
+    let pause_guard = queue.pause_guard(id, delivery.token).map_err(stale_error)?;
     let started = std::time::Instant::now();
     let result = server.plans().write(submission).await;
     metrics::histogram!("nomad.nomad.plan.submit").record(started.elapsed().as_secs_f64() * 1e3);
-    pause_guard.resume().map_err(stale)?;
+    pause_guard.resume().map_err(stale_error)?;
     result
 }
 

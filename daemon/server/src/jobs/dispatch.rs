@@ -16,7 +16,8 @@ use crate::server::Server;
 
 pub use validate::MAX_PAYLOAD_BYTES;
 
-/// How often a dispatch is tried when its parent changes, or its child's ID is taken, before it is applied.
+/// The maximum number of attempts. A dispatch is retried if its parent changes, or its child's ID is taken, before it
+/// is applied.
 const MAX_ATTEMPTS: usize = 8;
 
 /// Creates a child of a parameterized job. If a stored child has the idempotency token, that child is returned without

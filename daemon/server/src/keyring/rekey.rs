@@ -12,7 +12,7 @@ use super::{INACTIVE, Owner, REKEYING, decrypt_bytes, encrypt_bytes, manage, unw
 use crate::error::EndpointResult;
 use crate::server::Server;
 
-/// A log entry is closed when it has this many bytes, counting 1 KiB more for each object.
+/// A batch is committed once it has this many bytes, counting an extra 1 KiB for each object.
 const BATCH_BYTES: usize = 1 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -120,8 +120,8 @@ fn decide(
         let unfinished = if canarying { &unhealthy_groups } else { &pending_groups };
         let done = group.healthy_allocs >= desired && !unfinished.contains(name);
         all_done &= done && !canarying;
-        needs_placements |= live.get(name).is_none_or(|live| *live < desired);
-        // Apply restarts the deadline of a group when its dependencies hold again.
+        needs_placements |= live.get(name).is_none_or(|count| *count < desired);
+        // `apply` restarts the deadline of a group when its dependencies are satisfied again.
         if done
             || group.require_progress_by.0 == 0
             || (dependency_blocked.contains(name) && !pending_groups.contains(name))

@@ -66,7 +66,7 @@ pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> D
                 .then(|| strategy.force_deadline.max(strategy.started_at).plus(UNMOUNT_GRACE));
             if has_mounted_volumes(state, node) && limit.is_none_or(|limit| now < limit) {
                 let workloads = unmarked_allocations(state, node, strategy)
-                    .filter(|found| !state.job_for_allocation(found).is_some_and(|job| is_plugin(job)));
+                    .filter(|allocation| !state.job_for_allocation(allocation).is_some_and(|job| is_plugin(job)));
                 decision.migrate.extend(workloads.map(|allocation| allocation.id));
                 let due = limit.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
                 decision.next_deadline = decision.next_deadline.into_iter().chain(due).min();
@@ -103,7 +103,7 @@ fn completion_reason(state: &State, node: &Node, strategy: &DrainStrategy, now: 
     }
     let mut waited_for = state.allocations_by_node(node.id).filter(|allocation| !stops_last(state, allocation));
     waited_for
-        .all(|found| found.client_status.is_terminal() && !awaits_disk_migration(state, found))
+        .all(|allocation| allocation.client_status.is_terminal() && !awaits_disk_migration(state, allocation))
         .then_some(Completion::Empty)
 }
 
@@ -201,19 +201,15 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
 /// dependency. It must also have a running progress deadline, which starts at the first placement; before that it may
 /// be blocked indefinitely.
 fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
-    state.latest_deployment(&job.namespace, &job.id).is_some_and(|found| {
-        let group_state = found.task_groups.get(&group.name);
+    state.latest_deployment(&job.namespace, &job.id).is_some_and(|deployment| { let group_state = deployment.task_groups.get(&group.name);
         let is_progressing = group_state.is_some_and(|group_state| {
             let has_deadline = group_state.require_progress_by.0 > 0;
             has_deadline && (group_state.desired_canaries == 0 || group_state.promoted)
         });
         let awaits_dependency = || {
-            state.waiting_evaluations(&job.namespace, &job.id).any(|found| found.waiting_groups.contains(&group.name))
+            state.waiting_evaluations(&job.namespace, &job.id).any(|evaluation| evaluation.waiting_groups.contains(&group.name))
         };
-        found.belongs_to_job_version(job)
-            && is_progressing
-            && !awaits_dependency()
-            && found.status == DeploymentStatus::Running
+        deployment.belongs_to_job_version(job) && is_progressing && !awaits_dependency() && deployment.status == DeploymentStatus::Running
     })
 }
 

@@ -60,22 +60,22 @@ pub(super) fn restore(server: &Server) {
 /// moment sees such a change: the previous leader may have failed before unblocking evaluations, and nodes also join
 /// while a new leader starts.
 fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
-    if !state.evaluations().any(|found| found.status == EvaluationStatus::Blocked) {
+    if !state.evaluations().any(|evaluation| evaluation.status == EvaluationStatus::Blocked) {
         return Vec::new();
     }
     let mut freed: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for allocation in state.allocations().filter(|found| found.client_status.is_terminal()) {
+    for allocation in state.allocations().filter(|allocation| allocation.client_status.is_terminal()) {
         let index = freed.entry(allocation.node_id).or_default();
         *index = allocation.modify_index.max(*index);
     }
     // A new volume or a released claim may unblock a placement on any node.
     let volumes = [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
-    let volumes = volumes.into_iter().max().unwrap_or_default();
+    let volumes_index = volumes.into_iter().max().unwrap_or_default();
     let candidates = state.nodes().filter(|node| is_schedulable(node) || freed.contains_key(&node.id));
     candidates
         .map(|node| {
-            let freed = freed.get(&node.id).copied().unwrap_or_default();
-            (node.id, node.computed_class.clone(), node.modify_index.max(freed).max(volumes))
+            let freed_index = freed.get(&node.id).copied().unwrap_or_default();
+            (node.id, node.computed_class.clone(), node.modify_index.max(freed_index).max(volumes_index))
         })
         .collect()
 }

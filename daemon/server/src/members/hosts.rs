@@ -20,7 +20,7 @@ use super::witnesses;
 use crate::keyring;
 use crate::server::Server;
 
-/// How often a node gets fresh seeds, with which a split pool merges again.
+/// How often a node is sent fresh seeds (addresses to join), which lets a split pool merge again.
 const RESEED_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of servers, and of nodes, among the seeds.
 const MAX_SEEDS_PER_ROLE: usize = 4;

@@ -15,7 +15,7 @@ impl BatchWriter for NodeEventBatch {
     type Output = u64;
     type Metadata = usize;
     const MAX_IN_FLIGHT: usize = 4;
-    /// In bytes: together with one request of the largest size it is far below the largest log entry.
+    /// In bytes. Even with one more request of the maximum size, a batch stays far below the size limit of a log entry.
     const MAX_WEIGHT: usize = 1 << 20;
 
     fn weight(item: &Self::Item) -> usize {

@@ -23,7 +23,7 @@ use crate::server::Server;
 
 /// How often the streams are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A check that is later than this means that this process was stalled.
+/// A sleep between two checks that takes longer than this means that this process was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(900);
 /// The maximum number of nodes reported per check.
 const MAX_REPORTS_PER_POLL: usize = 256;
@@ -49,19 +49,18 @@ pub(crate) async fn watch(server: Server) {
             server.streams().record_stall();
             continue;
         }
-        let unresponsive = server.streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL);
-        if unresponsive.is_empty() {
+        let unresponsive_nodes = server.streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL); if unresponsive_nodes.is_empty() {
             continue;
         }
         let state = server.state();
         server.witnesses().prune(&state);
-        for unresponsive in unresponsive {
+        for unresponsive in unresponsive_nodes {
             let is_lost = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
             if state.node(unresponsive.node).is_none_or(|node| is_lost(node.status)) {
                 server.streams().forget(unresponsive.node);
                 continue;
             }
-            tracing::debug!(node = %unresponsive.node, quiet = ?unresponsive.idle_time, end = ?unresponsive.end, "node missed its keepalives");
+            tracing::debug!(node = %unresponsive.node, idle_time = ?unresponsive.idle_time, end = ?unresponsive.end, "node missed its keepalives");
             let request = NodeUnresponsiveRequest {
                 node_id: unresponsive.node,
                 last_contact: server.now().plus(Span(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),

@@ -18,7 +18,7 @@ use super::duplicate_id;
 use super::inbox::{Changes, Inbox};
 use crate::server::Server;
 
-/// This many allocations always fit into one message.
+/// This many allocations always fit into one message. Above it, the initial message sends finished allocations as IDs.
 const MAX_ALLOCATIONS_PER_MESSAGE: usize = 4096;
 /// Jobs that exceed this size together are split over several messages.
 const MAX_JOB_BYTES_PER_MESSAGE: usize = 16 << 20;
@@ -53,8 +53,9 @@ struct Subscriber<'s> {
     is_truncated: bool,
 }
 
-/// Pushes until the node disconnects, another agent registers as the node, or the state is replaced. `lean` selects the
-/// message form without placement metrics and repeated jobs, and `known` lists the allocations that the node has.
+/// Pushes until the node disconnects, another agent registers as the node, or the state is replaced. `deduplicate_jobs`
+/// selects the message form without placement metrics and repeated jobs, and `known` lists the allocations that the
+/// node has.
 pub(super) async fn push(
     server: Server,
     node_id: NodeId,
@@ -228,7 +229,7 @@ impl Subscriber<'_> {
         let address_of = |job: &Arc<Job>| Arc::as_ptr(job);
         jobs.sort_unstable_by_key(address_of);
         jobs.dedup_by_key(|job| address_of(job));
-        let encoded = |job: Arc<Job>| {
+        let encode_job = |job: Arc<Job>| {
             let allocations = message
                 .changed
                 .iter()
@@ -241,9 +242,9 @@ impl Subscriber<'_> {
                 .encode_with_groups(&job, allocations.map(|allocation| &allocation.task_group))?;
             Ok((encoded, job))
         };
-        let mut jobs = jobs.into_iter().map(encoded).collect::<Result<Vec<(Bytes, Arc<Job>)>, CodecError>>()?;
+        let mut jobs = jobs.into_iter().map(encode_job).collect::<Result<Vec<(Bytes, Arc<Job>)>, CodecError>>()?;
         while message.changed.len() > 1
-            && jobs.iter().map(|(job, _)| job.0.len()).sum::<usize>() > MAX_JOB_BYTES_PER_MESSAGE
+            && jobs.iter().map(|(encoded, _)| encoded.0.len()).sum::<usize>() > MAX_JOB_BYTES_PER_MESSAGE
         {
             self.defer_newer_half(&mut message);
             jobs.retain(|(_, job)| {

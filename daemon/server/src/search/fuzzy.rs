@@ -119,7 +119,7 @@ pub fn fuzzy_with_config(
         matches.sort_by(|a, b| (a.0, &a.1.id, &a.1.scope).cmp(&(b.0, &b.1.id, &b.1.scope)));
         let truncated = matches.len() > limit;
         matches.truncate(limit);
-        response.matches.insert(context.to_owned(), matches.into_iter().map(|(_, found)| found).collect());
+        response.matches.insert(context.to_owned(), matches.into_iter().map(|(_, hit)| hit).collect());
         response.truncations.insert(context.to_owned(), truncated);
     }
     Ok(response)

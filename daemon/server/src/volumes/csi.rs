@@ -89,7 +89,7 @@ pub async fn delete(
     .await
 }
 
-/// Releases the claims of a node's ended allocations; with `force` also without the node's confirmation.
+/// Releases the claims of a node's terminal allocations; with `force` also without the node's confirmation.
 pub async fn detach(
     server: &Server,
     _caller: &Caller,
@@ -185,14 +185,14 @@ pub(super) async fn create_or_update(server: &Server, mut volume: CSIVolume, ori
     } else {
         Some(keyring::encrypt(server, owner, &volume.secrets).await.map_err(retryable_error)?)
     };
-    let plugin = volume.plugin_id.clone();
+    let plugin_id = volume.plugin_id.clone();
     if old.is_none() && origin == Origin::Create {
-        let created = controller::call(server, &plugin, VolumeOperation::Create { volume: volume.clone() }).await?;
+        let created = controller::call(server, &plugin_id, VolumeOperation::Create { volume: volume.clone() }).await?;
         (volume.external_id, volume.capacity) = (created.external_id, created.capacity);
         volume.context.extend(created.context);
         volume.topologies = created.topologies;
     } else if has_controller {
-        controller::call(server, &plugin, VolumeOperation::Validate { volume: volume.clone() }).await?;
+        controller::call(server, &plugin_id, VolumeOperation::Validate { volume: volume.clone() }).await?;
     }
     if let Some(old) = old.as_ref().filter(|old| needs_expansion(&old.volume, &volume)) {
         volume.capacity = expand(server, &volume, old).await?;
@@ -249,7 +249,7 @@ pub(super) async fn mark_deleting(server: &Server, key: &JobKey, deleting: bool)
     commit(server, Command::CsiVolumeDeleting(CsiVolumeDeleting { namespace, id, deleting })).await
 }
 
-/// Deletes a volume that is marked, and does nothing to one that is not. The caller holds its lock.
+/// Deletes a volume that is marked for deletion, and does nothing to one that is not. The caller holds its lock.
 pub(super) async fn finish_deletion(server: &Server, key: &JobKey, secrets: SecretMap) -> VolumeResult<u64> {
     let state = server.state();
     let Some(stored) = state.csi_volume(&key.namespace, &key.id).filter(|stored| stored.deleting) else {

@@ -23,7 +23,7 @@ pub async fn create(server: &Server, _caller: &Caller, volume: HostVolume) -> En
     create_or_update(server, prepare_for_create(volume)).await
 }
 
-/// Makes a directory that exists on a node a volume; with an ID, updates that volume.
+/// Registers a directory that already exists on a node as a volume; with an ID, updates that volume.
 pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     if volume.node_id.is_empty() && volume.id.is_empty() {
         return Err(EndpointError::bad_request("cannot register volume: node ID is required"));

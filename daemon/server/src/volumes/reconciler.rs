@@ -1,4 +1,4 @@
-//! The leader loop that releases the claims of ended allocations, and finishes deletions that an earlier leader
+//! The leader loop that releases the claims of terminal allocations, and finishes deletions that an earlier leader
 //! started.
 //!
 //! `decide` is a pure function of the state and the time. Each work item runs in its own task, so a plugin that hangs

@@ -37,17 +37,17 @@ async fn start_cluster() -> Vec<TestHost> {
     let (network, mut hosts, mut members) = (Arc::new(InProcessNetwork::default()), Vec::new(), Vec::new());
     for number in 1..=3 {
         let name = nomadd_raft::Server { name: format!("s{number}.global"), address: format!("s{number}") };
-        let raft_config = |raft_config: &mut nomadd_raft::Config| {
+        let configure_raft = |raft_config: &mut nomadd_raft::Config| {
             (raft_config.server, raft_config.bootstrap, raft_config.peers) =
                 (name.clone(), Bootstrap::Wait, Some(Arc::clone(&network) as _));
             // A busy machine must not change the leader in the middle of a test.
             raft_config.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
         };
-        let server_config = |config: &mut nomadd_server::Config| {
+        let configure_server = |config: &mut nomadd_server::Config| {
             (config.dialer, config.schedulers) = (Some(Arc::clone(&network) as _), 0)
         };
         let host =
-            TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), raft_config, server_config).await;
+            TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), configure_raft, configure_server).await;
         network.0.lock().unwrap().insert(name.address.clone(), Arc::clone(&host.connection));
         members.push((host.server.raft().id(), name));
         hosts.push(host);

@@ -77,7 +77,7 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     }
     let replaced = state.allocations_by_job("default", "web").filter(|found| found.previous_allocation.is_some());
     assert_eq!(replaced.count(), 5, "each new allocation replaces an old one");
-    assert!(state.evaluations().any(|found| found.triggered_by == Trigger::NodeDrain));
+    assert!(state.evaluations().any(|evaluation| evaluation.triggered_by == Trigger::NodeDrain));
     // The system job stops last, and returns when the node is eligible again.
     host.wait_until("the system job has stopped on the drained node", |state| {
         let mut allocations = state.allocations_by_node(first.id);

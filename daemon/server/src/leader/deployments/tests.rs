@@ -303,13 +303,13 @@ async fn the_watcher_holds_no_old_state_snapshot() {
 
 #[test]
 fn a_rollout_in_progress_is_examined_promptly() {
-    let group = |placed_allocs, healthy_allocs| {
+    let interval = |placed_allocs, healthy_allocs| {
         let group = DeploymentState { placed_allocs, healthy_allocs, desired_total: 1000, ..Default::default() };
         throttle(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
     };
-    assert!(group(950, 900) < Duration::from_millis(25));
-    assert_eq!(group(1000, 500), MAX_THROTTLE, "nothing is placed until the last health result");
-    assert_eq!(group(1000, 1000), Duration::from_millis(25));
+    assert!(interval(950, 900) < Duration::from_millis(25));
+    assert_eq!(interval(1000, 500), MAX_THROTTLE, "nothing is placed until the last health result");
+    assert_eq!(interval(1000, 1000), Duration::from_millis(25));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use nomadd_state::{Command, EvaluationDelete, State};
 use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
 use crate::reschedule;
 
-/// The longest chain of successors that never started through which an ephemeral disk is still inherited.
+/// An ephemeral disk is inherited through at most this many successors that never started.
 const MAX_SUCCESSOR_CHAIN: usize = 16;
 /// How long the result of a sysbatch job is retained after it finished, if its node was removed. The host may only be
 /// powered off, and would run the job again.
@@ -292,8 +292,7 @@ mod tests {
         let last = Allocation { client_status: ClientStatus::Failed, ..Allocation::default() };
         let earlier = Allocation { next_allocation: FIRST, ..last.clone() };
         let out_of_contact = Allocation { client_status: ClientStatus::Complete, ..earlier.clone() };
-        let found = [&last, &earlier, &out_of_contact].map(|found| records_batch_result(&job, found));
-        assert_eq!(found, [true, false, true], "a replaced allocation that completed also counts");
+        let is_result = [&last, &earlier, &out_of_contact].map(|allocation| records_batch_result(&job, allocation)); assert_eq!(is_result, [true, false, true], "a replaced allocation that completed also counts");
     }
 
     #[test]
@@ -321,9 +320,8 @@ mod tests {
         let is_collectable = |allocation: &Allocation, job| {
             is_allocation_collectable(&State::new(), allocation, job, at_hour(1), at_hour(1))
         };
-        let found = [&lost, &drained, &preempted, &failed, &replaced, &surplus];
-        let found = found.map(|allocation| is_collectable(allocation, Some(&job)));
-        assert_eq!(found, [false, false, false, false, true, true]);
+        let allocations = [&lost, &drained, &preempted, &failed, &replaced, &surplus]; let collectable = allocations.map(|allocation| is_collectable(allocation, Some(&job)));
+        assert_eq!(collectable, [false, false, false, false, true, true]);
         assert!(is_collectable(&lost, None), "the job was purged");
         assert!(is_collectable(&lost, Some(&non_sticky_job)), "no successor inherits its disk");
         let mut state = state_with_allocations(JobType::Batch, &[SECOND]);
