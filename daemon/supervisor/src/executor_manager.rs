@@ -245,8 +245,7 @@ impl ExecutorManager {
     /// Probes a state directory once.
     pub async fn probe(&self, state_directory: &Path) -> Result<ProbeResult, AdoptError> {
         if let Ok(stream) = connection::connect(state_directory).await {
-            let (read, writer) = stream.into_split();
-            let mut reader = RecordReader::new(read);
+            let (read_half, writer) = stream.into_split(); let mut reader = RecordReader::new(read_half);
             if let Ok(Ok(Some(record))) = timeout(RESPONSE_TIMEOUT, reader.next()).await {
                 let path = state_directory.join(nomadd_executor::SOCKET_FILE);
                 let start_report =
@@ -345,11 +344,11 @@ impl ExecutorManager {
             exit_tx.send_replace(Some(status));
         });
         let has_exited =
-            timeout(ORPHANS_TIMEOUT, exit_rx.wait_for(Option::is_some)).await.is_ok_and(|exit_rx| exit_rx.is_ok());
+            timeout(ORPHANS_TIMEOUT, exit_rx.wait_for(Option::is_some)).await.is_ok_and(|result| result.is_ok());
         if has_exited {
             return AdoptOutcome::Lost(LossReason::ExecutorDied);
         }
-        // With the receiver dropped, every request fails with `Exited`.
+        // With the receiver dropped, every request fails with `TaskExited`.
         let (requests, _) = mpsc::channel(1);
         AdoptOutcome::Running(self.new_handle(
             start_report,
@@ -359,7 +358,8 @@ impl ExecutorManager {
         ))
     }
 
-    /// Stops a task without its executor: signals it, kills it after `deadline`, and waits until no process remains.
+    /// Stops a task without its executor: signals it, kills it after `kill_timeout`, and waits until no process
+    /// remains.
     pub async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
         let path = state_directory.join(STATE_FILE);
         let read_result = self.pool.run(move || connection::read_record(&path, StartReport::from_record)).await;

@@ -88,7 +88,7 @@ impl Process for ExecutorProcess {
         record.push("signal", signal);
         record.push("timeout_ms", u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
         match self.request(record).await {
-            // The executor just responded, so it will handle the stop and its deadline when it resumes.
+            // The executor responded to the probe, so it will handle the stop and enforce its timeout when it resumes.
             Err(SignalError::NoResponse) => Ok(()),
             result => result,
         }

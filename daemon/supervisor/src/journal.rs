@@ -261,8 +261,8 @@ mod tests {
         let text = arguments_text(&query());
         assert!(text.ends_with("_COMM -- NOMAD_NAMESPACE=default NOMAD_JOB_ID=a/b c"), "{text}");
         let since = Some(Time(5_900_000_000));
-        let other = Query { task: Some("--x".into()), since, until: since, follow: FollowMode::Follow, ..query() };
-        let text = arguments_text(&other);
+        let follow_query = Query { task: Some("--x".into()), since, until: since, follow: FollowMode::Follow, ..query() };
+        let text = arguments_text(&follow_query);
         assert!(text.contains("--since=@5 --until=@6 --follow --no-tail -- "), "{text}");
         assert!(text.ends_with(" NOMAD_TASK=--x"), "{text}");
     }
@@ -284,8 +284,8 @@ mod tests {
             missing: 0,
         };
         assert_eq!(parse_with(json!({})), Some(expected.clone()));
-        let error = JournalLine { kind: "stderr".into(), text: "\u{fffd}a".into(), ..expected };
-        assert_eq!(parse_with(json!({"PRIORITY": "3", "MESSAGE": [255, 97]})), Some(error));
+        let stderr_line = JournalLine { kind: "stderr".into(), text: "\u{fffd}a".into(), ..expected };
+        assert_eq!(parse_with(json!({"PRIORITY": "3", "MESSAGE": [255, 97]})), Some(stderr_line));
         assert_eq!(parse_with(json!({"MESSAGE": ["one", "two"]})).unwrap().text, "one");
         assert_eq!(parse_with(json!({"MESSAGE": null})).unwrap().text, "");
         assert_eq!(parse_with(json!({"MESSAGE": "nomadd: 7 lines only in the file"})).unwrap().missing, 7);

@@ -44,7 +44,8 @@ pub trait Supervisor: Send + Sync {
     /// Returns the limits that this host enforces.
     fn enforcement(&self) -> &Enforcement;
 
-    /// Signals that the agent is stopping, so that later task starts do not wait for its stop to finish.
+    /// Notifies the supervisor that the agent is stopping, so that later task starts do not wait for the agent's stop
+    /// to finish.
     fn begin_shutdown(&self) {}
 }
 

@@ -46,8 +46,9 @@ pub enum ProgramError {
     },
 }
 
-/// Resolves a command to a file. An absolute path is used as is, and a relative path is resolved against `directories`
-/// and then `directory`. A name without a slash is searched in `directories` and then in `search_path` (`a:b:c`).
+/// Resolves a command to a file. An absolute path is used as is, and a relative path is resolved against
+/// `preferred_directories` and then `working_directory`. A name without a slash is searched in `preferred_directories`
+/// and then in `search_path` (`a:b:c`).
 pub fn find(
     command: &str,
     directory: &Path,

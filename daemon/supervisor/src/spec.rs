@@ -130,7 +130,7 @@ pub struct ProcessSpec {
     pub state_directory: PathBuf,
     /// The signal number for a stop without the agent, as at host shutdown.
     pub kill_signal: i32,
-    /// The kill timeout of such a stop.
+    /// The kill timeout of a stop without the agent.
     pub kill_timeout: Duration,
 }
 

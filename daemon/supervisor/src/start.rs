@@ -43,7 +43,7 @@ pub enum StartError {
     /// A dynamic user ID was taken concurrently.
     #[error("cannot run as {user}: another process has taken that user ID")]
     UserIdInUse {
-        /// The id.
+        /// The user ID.
         user: String,
     },
     /// The agent cannot switch user because it is not root.

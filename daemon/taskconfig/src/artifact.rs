@@ -162,7 +162,7 @@ impl Source {
         Ok(source)
     }
 
-    /// The name of the file in the destination directory, where the download is one file.
+    /// The file's name in the destination directory, if the download is a single file.
     pub fn file_name(&self) -> &str {
         let stem = match self.format {
             Some(Format::Single(compression)) => self.basename.strip_suffix(compression.suffix()),
@@ -218,8 +218,8 @@ impl Source {
     }
 }
 
-/// Separates the options that the getter reads from the parameters that go to an HTTP server. Those of the source keep
-/// their order and encoding, which a presigned URL depends on.
+/// Separates the options that the getter reads from the query parameters that go to an HTTP server. Parameters in the
+/// source URL keep their order and encoding, which a presigned URL depends on.
 fn split_options(
     getter: Getter,
     query: &str,

@@ -55,14 +55,12 @@ const COMMON_KEYS: [Key; 8] = [
 ];
 
 /// Concatenates a driver's own keys with the shared ones.
-const fn concat_keys<const PROGRAM: usize, const COMBINED: usize, const ALL: usize>(
-    driver_keys: [Key; PROGRAM],
-) -> [Key; ALL] {
-    assert!(COMBINED == PROGRAM + COMMON_KEYS.len(), "the result must be as long as both key lists together");
+const fn concat_keys<const DRIVER: usize, const COMBINED: usize, const ALL: usize>(driver_keys: [Key; DRIVER]) -> [Key; ALL] {
+    assert!(COMBINED == DRIVER + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut combined = [COMMON_KEYS[0]; COMBINED];
     let mut index = 0;
     while index < COMBINED {
-        combined[index] = if index < PROGRAM { driver_keys[index] } else { COMMON_KEYS[index - PROGRAM] };
+        combined[index] = if index < DRIVER { driver_keys[index] } else { COMMON_KEYS[index - DRIVER] };
         index += 1;
     }
     resources::concat_keys(combined)

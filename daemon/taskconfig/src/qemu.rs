@@ -20,7 +20,7 @@ const INTERFACES: [&str; 8] = ["ide", "scsi", "sd", "mtd", "floppy", "pflash", "
 
 /// The virtual machine's hardware, in QEMU's terms.
 pub struct Hardware {
-    /// Such as `kvm`.
+    /// The accelerator, such as `kvm`.
     pub accelerator: String,
     /// The machine type.
     pub machine: String,

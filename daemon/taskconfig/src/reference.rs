@@ -164,11 +164,8 @@ fn is_registry(text: &str) -> bool {
             return false;
         }
     } else {
-        let is_valid_label = |is_valid_label: &str| {
-            !is_valid_label.is_empty()
-                && is_valid_label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-                && !is_valid_label.starts_with('-')
-                && !is_valid_label.ends_with('-')
+        let is_valid_label = |label: &str| { !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+                && !label.starts_with('-') && !label.ends_with('-')
         };
         if !host.split('.').all(is_valid_label) {
             return false;

@@ -51,12 +51,12 @@ const RLIMITS: [&str; 16] = [
 ];
 
 /// Concatenates a driver's keys with the resource keys.
-pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(driver_keys: [Key; OTHERS]) -> [Key; ALL] {
-    assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must be as long as both key lists together");
+pub const fn concat_keys<const DRIVER: usize, const ALL: usize>(driver_keys: [Key; DRIVER]) -> [Key; ALL] {
+    assert!(ALL == DRIVER + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut combined = [COMMON_KEYS[0]; ALL];
     let mut index = 0;
     while index < ALL {
-        combined[index] = if index < OTHERS { driver_keys[index] } else { COMMON_KEYS[index - OTHERS] };
+        combined[index] = if index < DRIVER { driver_keys[index] } else { COMMON_KEYS[index - DRIVER] };
         index += 1;
     }
     combined

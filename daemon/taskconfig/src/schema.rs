@@ -123,8 +123,8 @@ impl<'a> ConfigReader<'a> {
     }
 
     fn new(driver: &str, keys: &[Key], config: &'a Value, phase: Phase) -> Result<Self, ConfigError> {
-        let reader = |values| Self { driver: driver.to_owned(), phase, values };
-        let empty = reader(BTreeMap::new());
+        let with_values = |values| Self { driver: driver.to_owned(), phase, values };
+        let empty = with_values(BTreeMap::new());
         let object = match config {
             Value::Null => None,
             Value::Object(object) => Some(object),
@@ -170,10 +170,10 @@ impl<'a> ConfigReader<'a> {
             }
             values.insert(name.as_str(), value);
         }
-        let reader = reader(values);
+        let reader = with_values(values);
         for key in keys.iter().filter(|key| key.presence == Presence::Required) {
-            let empty = |value: &Value| value.as_str().is_some_and(|text| text.trim().is_empty());
-            if reader.values.get(key.name).is_none_or(|value| empty(value)) {
+            let is_blank = |value: &Value| value.as_str().is_some_and(|text| text.trim().is_empty());
+            if reader.values.get(key.name).is_none_or(|value| is_blank(value)) {
                 return Err(reader.error(key.name, "must be set"));
             }
         }
@@ -228,7 +228,7 @@ impl<'a> ConfigReader<'a> {
         entries.filter(|item| !item.is_object() && !self.is_unresolved(item)).map(value_to_string).collect()
     }
 
-    /// Blocks with keys of their own, which must be those that the schema names.
+    /// Returns a reader for each nested block. `keys` must be the block's keys in the schema.
     pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<ConfigReader<'a>>, ConfigError> {
         let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
         // Skip a block with any unresolved value, because its meaning depends on all its keys.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Messages quote values, which can be of any size.
+/// The length limit of a message, which may quote values of any size.
 const MAX_MESSAGE_CHARS: usize = 600;
 
 /// A position in a template. Both numbers start at 1.

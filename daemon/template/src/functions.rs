@@ -22,6 +22,9 @@ use crate::pass::Pass;
 use crate::value::{Map, Value};
 
 /// A template function. A piped value is its last argument.
+///
+/// The tables declare one by its number of arguments: `exact` (a fixed number), `between` (a minimum and a maximum) or
+/// `variadic` (a minimum only).
 pub(crate) struct Function {
     name: &'static str,
     min_arguments: usize,

@@ -1,7 +1,8 @@
 //! Removes the values of variables from error messages, which end up in task events.
 
 const REDACTED: &str = "[redacted]";
-/// A shorter value would match inside ordinary words. It is still removed wherever it is quoted.
+/// The minimum length of a secret that is redacted outside quotes. A shorter one would match inside ordinary words, and
+/// is redacted only where it is quoted.
 const MIN_UNQUOTED_BYTES: usize = 4;
 
 /// Replaces each secret, and each quoted string that is not from the template: it may be part of a secret or derived

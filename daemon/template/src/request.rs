@@ -17,7 +17,7 @@ pub enum Engine {
     /// Go's `text/template` with the functions of consul-template.
     #[default]
     Go,
-    /// tera.
+    /// The syntax of the `tera` crate.
     Tera,
 }
 

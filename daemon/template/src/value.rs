@@ -14,7 +14,7 @@ pub(crate) enum Value {
     Int(i64),
     Float(f64),
     Str(Rc<str>),
-    /// A Go string that is not UTF-8, such as a decoded key store.
+    /// A Go string that is not UTF-8, such as a binary keystore decoded from base64.
     Bytes(Rc<[u8]>),
     List(Rc<[Value]>),
     Map(Rc<Map>),

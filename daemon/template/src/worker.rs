@@ -31,7 +31,7 @@ pub fn declare_available() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
 }
 
-/// Whether this binary can be started as a worker. One that only links the client, such as a test, cannot.
+/// Whether this binary can be started as a worker. A binary that only links the client crate, such as a test, cannot.
 pub fn is_available() -> bool {
     IS_AVAILABLE.load(Ordering::Relaxed)
 }

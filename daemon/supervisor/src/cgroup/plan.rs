@@ -11,10 +11,10 @@ use super::{CgroupError, Controller};
 use crate::spec::{CgroupOverride, DiskLimitKind, Limits};
 use crate::start::StartError;
 
-/// Files, values and whether they must be written.
+/// Cgroup settings: the file, its value, and whether the write must succeed.
 pub type Settings = Vec<(String, String, Requirement)>;
 
-/// The cgroups of a task that are not systemd's.
+/// The cgroups of a task, other than those that systemd manages.
 #[derive(Debug, Clone, Default)]
 pub struct CgroupPlan {
     /// The cgroups that the task joins.

@@ -188,7 +188,7 @@ async fn nested_cgroups_are_removed_with_the_task() {
             std::fs::write(nested.join("cgroup.procs"), pid.to_string()).unwrap();
         }
     }
-    // The executors are no longer children of any agent.
+    // Without the executor as their ancestor, the processes can only be found through the nested cgroups.
     kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
     assert_eq!(wait_for_exit(&handle).await.signal, 9);
     wait_until("all of the task's processes have exited", || members.iter().all(|pid| !is_alive(*pid))).await;

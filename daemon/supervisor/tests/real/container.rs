@@ -475,20 +475,18 @@ async fn a_stuck_task_whose_executor_died_is_not_reported_as_exited() {
     wait_until("nsenter is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
     kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
     let (restarted_host, id, state) = (host.restarted(), TestHost::id("web"), host.state_directory("web"));
-    // Longer than the attempts to remove a cgroup.
+    // Longer than the retries to remove a cgroup take.
     let wait_limit = std::time::Duration::from_secs(6);
-    let (wait_result, adopted) =
-        tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
-    let is_stuck = matches!(&adopted, Ok(AdoptOutcome::Running(adopted)) if adopted.exit_status().is_none());
+    let (wait_result, adopt_result) = tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
+    let is_stuck = matches!(&adopt_result, Ok(AdoptOutcome::Running(adopted)) if adopted.exit_status().is_none());
     kill(parent, libc::SIGCONT).unwrap();
     nsenter_child.wait().unwrap();
-    assert!(wait_result.is_err() && is_stuck, "a stuck task must not count as exited: {wait_result:?} {adopted:?}");
-    let Ok(AdoptOutcome::Running(adopted)) = adopted else { panic!("the stuck task should be adopted as running") };
+    assert!(wait_result.is_err() && is_stuck, "a stuck task must not count as exited: {wait_result:?} {adopt_result:?}");
+    let Ok(AdoptOutcome::Running(adopted)) = adopt_result else { panic!("the stuck task should be adopted as running") };
     for handle in [handle, adopted] {
         assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL);
     }
-    let adopted = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap();
-    match adopted {
+    let outcome = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap(); match outcome {
         AdoptOutcome::Lost(LossReason::ExecutorDied) => {}
         // A task whose processes are slow to exit is adopted as running.
         AdoptOutcome::Running(handle) => assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL),

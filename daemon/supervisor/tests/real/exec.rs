@@ -127,7 +127,7 @@ async fn a_command_whose_start_was_cancelled_is_reaped() {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(start.as_mut().poll(&mut context).is_pending());
     }
-    // Start this session after the others.
+    // This session starts after the cancelled ones, which gives them time to spawn.
     let session = exec(&host, &task, "sleep 0.01", None).await;
     with_timeout(session.control.wait()).await;
     let has_leftovers = || {

@@ -9,7 +9,7 @@ use crate::support::{TestHost, is_alive, wait_for_exit, wait_until};
 
 /// Returns true and prints a notice if the host lacks the controller.
 fn skip_without_controller(host: &TestHost, controller: Controller) -> bool {
-    let missing = host.direct.enforcement().missing().find(|(missing, _)| *missing == controller);
+    let missing = host.direct.enforcement().missing().find(|(candidate, _)| *candidate == controller);
     if let Some((_, reason)) = missing {
         eprintln!("SKIPPED: {reason}");
     }

@@ -128,7 +128,7 @@ async fn leftover_processes_are_killed_when_the_task_exits() {
     assert!(status.is_success(), "{status:?}");
     let leftovers = parse_numbers(&host.stdout("web"));
     assert_eq!(leftovers.len(), 2);
-    // The kernel may need a moment to kill them, and the exit report does not wait forever.
+    // The kernel may need a moment to kill the leftover processes, and the exit report does not wait forever.
     wait_until("all of the task's processes have exited", || !leftovers.iter().any(|pid| is_alive(*pid))).await;
     with_timeout(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty());

@@ -131,7 +131,7 @@ async fn stop_signal_is_delivered_once_when_the_executor_hangs() {
     nomadd_executor::process::kill(executor, libc::SIGSTOP).unwrap();
     assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoResponse));
     wait_until("the task has received the signal", || {
-        std::fs::read_to_string(&trap_output).is_ok_and(|trap_output| trap_output == "saving\n")
+        std::fs::read_to_string(&trap_output).is_ok_and(|content| content == "saving\n")
     })
     .await;
     nomadd_executor::process::kill(executor, libc::SIGCONT).unwrap();
@@ -146,8 +146,8 @@ async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
     let mut spec = host.spec("web", "sleep 1000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (1, 1 << 20);
     let handle = host.direct.start(spec).await.unwrap();
-    let output = format!("/proc/{}/fd/1", handle.pid().unwrap());
-    let mut output = std::fs::File::options().write(true).open(output).unwrap();
+    let stdout_path = format!("/proc/{}/fd/1", handle.pid().unwrap());
+    let mut output = std::fs::File::options().write(true).open(stdout_path).unwrap();
     let writer = std::thread::spawn(move || {
         let text = vec![b'x'; 1 << 16];
         while output.write_all(&text).is_ok() {}
@@ -186,7 +186,8 @@ async fn a_task_interrupted_by_the_host_fails_even_with_exit_code_0() {
 #[tokio::test]
 async fn the_socket_is_removed_before_the_exit_is_reported() {
     let host = TestHost::new();
-    // The next run's cgroups would have the same paths and must not be removed with these.
+    // The executor must finish its cleanup before it reports the exit, or it could remove the next run's cgroups, which
+    // have the same paths.
     for _ in 0..50 {
         let handle = host.start("web", "exit 0").await;
         wait_for_exit(&handle).await;

@@ -52,7 +52,7 @@ impl Checksum {
         if name == "file" && (value.starts_with("http://") || value.starts_with("https://")) {
             return Ok(Self::List(value.to_owned()));
         }
-        let entry = ALGORITHMS.into_iter().find(|(_, entry, _)| entry.eq_ignore_ascii_case(name));
+        let entry = ALGORITHMS.into_iter().find(|(_, candidate, _)| candidate.eq_ignore_ascii_case(name));
         let (algorithm, name, digits) = entry.ok_or_else(|| invalid(usage))?;
         let sum = Sum::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
         sum.map(Self::Sum).ok_or_else(|| invalid(&format!("must have {digits} hexadecimal digits after {name}:")))

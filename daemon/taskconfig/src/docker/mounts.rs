@@ -63,7 +63,7 @@ pub struct Tmpfs {
 pub struct HostPath {
     /// Absolute, or relative to the task's directory.
     pub path: String,
-    /// Whether a missing one is created as a directory, as Docker does for `volumes`.
+    /// Whether a missing path is created as a directory, as Docker does for `volumes`.
     pub create: bool,
     /// Whether submounts are included.
     pub recursive: bool,
@@ -85,9 +85,9 @@ pub enum BindPropagation {
 /// The arguments of mount(2).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Filesystem {
-    /// Such as `nfs`.
+    /// The file system type, such as `nfs`.
     pub kind: String,
-    /// Such as `:/export`.
+    /// The device, such as `:/export`.
     pub device: String,
     /// Comma-separated options. For CIFS they contain a password.
     pub options: String,
@@ -123,13 +123,13 @@ impl MountConfig {
         Ok(Self { source, container_path: parse_target(container_path)?, readonly: false, nosuid, noexec: false })
     }
 
-    /// Applies an option that every kind of mount takes, and returns whether it is one.
+    /// Applies an option that every kind of mount accepts. Returns false for any other option.
     fn set_flag(&mut self, option: &str) -> bool {
         match option {
             "ro" | "rw" => self.readonly = option == "ro",
             "nosuid" | "suid" => self.nosuid = option == "nosuid",
             "noexec" | "exec" => self.noexec = option == "noexec",
-            // Device nodes work on no mount of an unprivileged container.
+            // Device nodes never work on the mounts of an unprivileged container.
             "" | "nodev" => {}
             _ => return false,
         }
@@ -173,7 +173,7 @@ fn parse_volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
     Ok(mount)
 }
 
-/// `CONTAINER[:OPTIONS]`.
+/// Parses `CONTAINER[:OPTIONS]`.
 fn parse_tmpfs(text: &str) -> Result<MountConfig, String> {
     let (container_path, options) = text.split_once(':').unwrap_or((text, ""));
     let mut tmpfs = Tmpfs::default();
@@ -203,7 +203,7 @@ fn parse_tmpfs(text: &str) -> Result<MountConfig, String> {
     Ok(MountConfig { source: MountSource::Tmpfs(tmpfs), ..mount })
 }
 
-/// A `mount` block.
+/// Parses a `mount` block.
 fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
     let source = mount.string("source");
     let blocks = |key, keys| mount.blocks(key, keys).map_err(|error| error.to_string());
@@ -262,7 +262,7 @@ fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
     Ok(MountConfig { readonly: mount.is_true("readonly"), ..MountConfig::new(source, &mount.string("target"))? })
 }
 
-/// The options of the volume driver `local`.
+/// Parses the options of the volume driver `local`.
 fn filesystem(mut driver_options: BTreeMap<String, String>) -> Result<Filesystem, String> {
     let [kind, device, options] = ["type", "device", "o"].map(|name| driver_options.remove(name).unwrap_or_default());
     if let Some(other) = driver_options.keys().next() {
@@ -291,7 +291,7 @@ fn parse_host_path(text: &str) -> Result<HostPath, String> {
 /// Validates a volume name.
 fn parse_volume_name(source: &str) -> Result<String, String> {
     let is_valid_char =
-        |is_valid_char: char| is_valid_char.is_ascii_alphanumeric() || matches!(is_valid_char, '_' | '.' | '-');
+        |character: char| character.is_ascii_alphanumeric() || matches!(character, '_' | '.' | '-');
     if !(1..=200).contains(&source.len()) || !source.chars().all(is_valid_char) || source.starts_with(['.', '-']) {
         return Err(format!(
             "has the source {source:?}; a volume's name is up to 200 letters, digits, '_', '.' and '-'"

@@ -14,9 +14,9 @@ use crate::{capability, resources};
 /// The network that a task requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkMode {
-    /// The group's, else the host's.
+    /// The group's network if it has one, or else the host's.
     Default,
-    /// The host's.
+    /// The host's network.
     Host,
     /// Only loopback.
     None,

@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(options::positive_size(&config, "shm_size"), Ok(Some(64 << 20)));
         assert_eq!(keep_id_user(&config), Ok(Some("1000:100".to_owned())));
         let container_paths: Vec<_> =
-            options::devices(&config).unwrap().into_iter().map(|(_, container_paths)| container_paths).collect();
+            options::devices(&config).unwrap().into_iter().map(|(_, container_path)| container_path).collect();
         assert_eq!(container_paths, ["/dev/dri", "/dev/fuse", "/dev/tun", "/dev/kvm"]);
         let without_warnings = json!({"socket": "default", "userns": "host", "logging": {"driver": "nomad"}, "pids_limit": -1,
             "auth": {"tls_verify": false}, "selinux_opts": ["disable"], "memory_reservation": "100m", "memory_swap": ""});

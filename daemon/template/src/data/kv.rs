@@ -57,7 +57,7 @@ pub(super) fn key_or_default(call: &Call<'_>) -> CallResult {
     Ok(read_entry(call, "get")?.0.filter(|entry| !entry.value.0.0.is_empty()).map_or(default.into(), entry_value))
 }
 
-/// The prefix is plain text, as in Consul: `a` also matches `ab`.
+/// Lists the keys under a prefix. As in Consul, it is a string prefix, not a path prefix: `a` also matches `ab`.
 pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> CallResult {
     let (path, prefix) = parse_query(call)?;
     let label = format!("kv.list({prefix})");

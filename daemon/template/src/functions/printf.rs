@@ -14,7 +14,7 @@ pub(super) fn format(layout: &str, arguments: &[Value]) -> CallResult {
     while let Some(start) = rest.find('%') {
         let flags = rest[start + 1..].find(|c: char| !"+-# .".contains(c) && !c.is_ascii_digit());
         let verb_at = flags.map(|length| start + 1 + length).filter(|at| rest.as_bytes()[*at].is_ascii());
-        // Argument indexes, widths from arguments and malformed layouts need the whole layout.
+        // Argument indexes, widths from arguments and malformed directives need the whole format string.
         let Some(verb_at) = verb_at.filter(|at| !matches!(rest.as_bytes()[*at], b'[' | b'*')) else {
             return Ok(gotmpl_printf(layout, arguments)?.into());
         };

@@ -13,7 +13,7 @@ use crate::support::executor_path;
 fn find_launcher_pid(host: &TestHost) -> Option<i32> {
     let is_launcher = |pid: &i32| {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        // Its children have the same arguments, and names of their own.
+        // The launcher's children have the same command line but a different `comm`.
         read("cmdline").starts_with("nomadd-launcher") && !read("comm").starts_with("youki")
     };
     host.member_pids("web").into_iter().find(is_launcher)

@@ -64,7 +64,7 @@ fn self_signed(params: &CertificateParams, key_pem: &str) -> CallResult {
     Ok(certificate_record(&params.self_signed(&parse_key(key_pem)?).map_err(CallError::new)?.pem(), key_pem))
 }
 
-/// The arguments `name ips dns_names days`.
+/// Builds a leaf certificate's parameters from the arguments `name ips dns_names days`.
 fn leaf_params(call: &Call<'_>) -> CallResult<CertificateParams> {
     let names = call.list(1)?.iter().chain(call.list(2)?).map(Value::to_string).collect();
     certificate_params(call.str(0)?, names, call.count(3)?)

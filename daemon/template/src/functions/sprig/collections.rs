@@ -6,8 +6,8 @@ use crate::functions::{Call, Function, between, builtin, exact, insert_checked, 
 use crate::value::{MapKind, Value};
 
 macro_rules! with_must_variants {
-    ($($plain:expr,)* ; $($name:literal $twin:literal $min:literal $max:expr => $run:expr,)*) => {
-        &[$($plain,)* $(between($name, $min, $max, $run), between($twin, $min, $max, $run),)*]
+    ($($function:expr,)* ; $($name:literal $must_name:literal $min:literal $max:expr => $run:expr,)*) => {
+        &[$($function,)* $(between($name, $min, $max, $run), between($must_name, $min, $max, $run),)*]
     };
 }
 

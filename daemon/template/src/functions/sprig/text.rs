@@ -129,7 +129,8 @@ fn is_connector(character: char) -> bool {
     matches!(character, '-' | '_') || character.is_whitespace()
 }
 
-/// `HTTPServer` and `httpServer` both become `http_server`.
+/// Lowercases a text and joins its words with `connector`: with `_`, both `HTTPServer` and `httpServer` become
+/// `http_server`.
 fn separate_words(text: &str, connector: char) -> Value {
     let characters: Vec<char> = text.chars().collect();
     let mut result = String::new();

@@ -56,7 +56,7 @@ fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
     let mut rest = tokens.as_slice();
     let mut all_match = true;
     while !rest.is_empty() {
-        let (matches, after) = match rest {
+        let (is_match, after) = match rest {
             [low, "-", high, after @ ..] => (matches(">=", low, version)? && matches("<=", high, version)?, after),
             [operator, bound, after @ ..] if operator.chars().all(is_operator) => {
                 (matches(operator, bound, version)?, after)
@@ -67,7 +67,7 @@ fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
             }
             [] => break,
         };
-        all_match &= matches;
+        all_match &= is_match;
         rest = after;
     }
     Ok(all_match)
