@@ -114,14 +114,14 @@ fn finds_mutant(mutant: Mutant, first: u64, count: u64) -> bool {
     let (found, _) = run_seeds(first, count, Some(mutant));
     match found {
         Some((seed, outcome)) => {
-            let first = outcome.violations.first().cloned().unwrap_or_default();
+            let violation = outcome.violations.first().cloned().unwrap_or_default();
             println!(
-                "{:<26} found by seed {seed} ({:.1} s): {first}",
+                "{:<26} found by seed {seed} ({:.1} s): {violation}",
                 mutant.name(),
                 started_at.elapsed().as_secs_f64()
             );
             // A panic in the simulation itself does not count as a finding.
-            !first.starts_with("a panic: panicked at tests/")
+            !violation.starts_with("a panic: panicked at tests/")
         }
         None => {
             println!("{:<26} NOT found within {count} seeds: {}", mutant.name(), mutant.description());

@@ -121,8 +121,8 @@ impl Ledger {
             let acknowledged = records.acknowledged_values.get(&key).cloned().flatten();
             let in_flight = in_flight_writes.get(&key);
             if actual != acknowledged && Some(&actual) != in_flight {
-                let in_flight_writes = in_flight.map(|value| format!("; {value:?} was in flight")).unwrap_or_default();
-                violations.push(format!("{key:?} is {actual:?}; {acknowledged:?} was acknowledged{in_flight_writes}"));
+                let in_flight_note = in_flight.map(|value| format!("; {value:?} was in flight")).unwrap_or_default();
+                violations.push(format!("{key:?} is {actual:?}; {acknowledged:?} was acknowledged{in_flight_note}"));
             }
             records.acknowledged_values.insert(key, actual);
         }

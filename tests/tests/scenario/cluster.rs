@@ -125,7 +125,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let status = cluster.servers[0].ctl(&["alloc", "status", "-stats", id]).await.expect_ok();
     assert!(status.contains("Memory Stats") || status.contains("Memory"), "{status}");
 
-    // Every server has the root key by now, so the next leader needs no other.
+    // Every server has the root key by now, so the next leader does not need to create one.
     let keys = try_get(second, "/.well-known/jwks.json").await.unwrap();
     until("the root key is replicated to the other servers", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
@@ -311,7 +311,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     let put =
         Request::put("/v1/operator/autopilot/configuration").json(&serde_json::json!({ "MinQuorum": 0 })).unwrap();
     let api = cluster.servers[remaining].api();
-    assert!(until("the quorum is set", || api.call::<bool>(put.clone())).await.value);
+    assert!(until("MinQuorum is reset", || api.call::<bool>(put.clone())).await.value);
     // Shrinking from two voters to one needs both, so the server exits only after that change.
     assert_eq!(cluster.servers[other].interrupt(), Some(0));
     until_peers(&cluster.servers[leader], 1).await;

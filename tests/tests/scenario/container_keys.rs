@@ -21,7 +21,7 @@ async fn tty_and_interactive_give_a_terminal_and_open_stdin() {
         let out = run_for_output(&agent, name, &to_docker_job(&jobs::batch(name, 1, script), &image, extra)).await;
         assert_eq!(out, "/dev/console\r\n/dev/console\r\nto the terminal\r\n24 80\r\n", "{name}");
     }
-    // The task blocks reading stdin; without the key it would exit.
+    // The task blocks reading stdin; without `interactive` or `tty` it would exit.
     for (name, extra) in [("open", "interactive = true"), ("shell", "tty = true")] {
         let job = to_docker_job(&jobs::service(name, 1, "", "cat; echo over"), &image, extra);
         run_job(&agent, name, &job).await;

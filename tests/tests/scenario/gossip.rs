@@ -46,7 +46,7 @@ fn format_rows(list: &Value, fields: &[&str]) -> Vec<String> {
 async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     until(&format!("{path} of {} has {expected:?}", host.name()), || async {
         let found = format_rows(&host.get(path).await?, fields);
-        if expected.iter().all(|line| found.iter().any(|found| found == line)) {
+        if expected.iter().all(|line| found.iter().any(|row| row == line)) {
             Ok(())
         } else {
             Err(format!("{found:?}"))
@@ -143,7 +143,7 @@ async fn replace_all_servers(lab: Lab) {
     first.start_agent("agent", "-config=/tmp/agent.hcl");
     until_nodes(&first, &["c1 ready", "c2 ready"]).await;
 
-    // The list needs no server.
+    // Listing the hosts needs no server.
     new.iter().for_each(|server| server.kill_agent("agent"));
     until_hosts(&second, &["c1 client alive", "c2 client alive"]).await;
     let members = second.ctl(&["members"]).await;

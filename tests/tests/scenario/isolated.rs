@@ -235,7 +235,7 @@ async fn java_driver_runs_a_class_with_the_host_jvm_in_a_private_root() {
     let out = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
     assert!(printed.contains("user.dir = /\n") && printed.contains("user.name = nobody"), "{printed}");
     assert!(allocations[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{printed}");
-    // A missing class or JAR is reported at the start, because either may be created later.
+    // A missing class or JAR is reported when the task starts, because either may be created after registration.
     agent.write_file(
         "none.nomad.hcl",
         &format!("{}config {{\n  args = [\"x\"]\n}}\n{rest}", head.replace("\"runs\"", "\"none\"")),

@@ -63,7 +63,7 @@ async fn a_follower_places_for_a_leader_that_has_no_workers() {
         cluster.leader().await;
     }
     let idle = &cluster.servers[0];
-    until("a server without workers leads", || async {
+    until("a server without workers is the leader", || async {
         if cluster.leader().await < 2 {
             return Ok(());
         }

@@ -70,8 +70,8 @@ async fn run_tutorial(directory: &Path) {
         return nomadd_testkit::skip("containers cannot run here");
     }
     let registry = Registry::start().await;
-    let redis = ["--config.cmd", "redis-server", "--config.cmd=--protected-mode", "--config.cmd", "no"];
-    let redis = registry.push("redis:7", ROOTFS_SCRIPT, &redis);
+    let redis_config = ["--config.cmd", "redis-server", "--config.cmd=--protected-mode", "--config.cmd", "no"];
+    let redis = registry.push("redis:7", ROOTFS_SCRIPT, &redis_config);
     for name in ["ptc-web", "ptc-setup", "ptc-employee"] {
         registry.push(&format!("{name}:1.0"), ROOTFS_SCRIPT, &["--config.entrypoint", name]);
     }

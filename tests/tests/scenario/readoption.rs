@@ -27,8 +27,8 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
         |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");
     let counter_id = first_id(&agent.wait_for_allocations("counts", "the task runs", is_running).await);
     let exiting_id = first_id(&agent.wait_for_allocations("ends", "the task runs", is_running).await);
-    let allocations = agent.path().join("data/alloc");
-    let directory = |id: &str| allocations.join(id).join("t/local");
+    let alloc_root = agent.path().join("data/alloc");
+    let directory = |id: &str| alloc_root.join(id).join("t/local");
     let (counter_pid, exiting_pid) =
         (until_pid(&directory(&counter_id)).await, until_pid(&directory(&exiting_id)).await);
     let exit_trigger = directory(&exiting_id).join("go");

@@ -27,8 +27,8 @@ async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
     }
     agent.ctl(&["operator", "snapshot", "restore", "state.snap"]).await.expect_ok();
     for query in blocking_queries {
-        let query = tokio::time::timeout(Duration::from_secs(60), query).await;
-        assert!(query.unwrap().unwrap(), "a restore wakes blocking queries, even on objects that it did not change");
+        let result = tokio::time::timeout(Duration::from_secs(60), query).await;
+        assert!(result.unwrap().unwrap(), "a restore wakes blocking queries, even on objects that it did not change");
     }
     until("the old state is restored", || async {
         let listed = agent.ctl(&["job", "status"]).await.expect_ok();

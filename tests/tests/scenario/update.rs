@@ -20,8 +20,8 @@ async fn destructive_update_respects_max_parallel() {
 
     let allocations = agent
         .wait_for_allocations("web", "four new allocations run and the old ones are complete", |allocations| {
-            let newest = |allocation: &&Value| allocation["JobVersion"] == 1;
-            allocations.iter().filter(newest).filter(|alloc| alloc["ClientStatus"] == "running").count() == 4
+            let is_newest = |allocation: &&Value| allocation["JobVersion"] == 1;
+            allocations.iter().filter(is_newest).filter(|alloc| alloc["ClientStatus"] == "running").count() == 4
                 && allocations
                     .iter()
                     .filter(|alloc| alloc["JobVersion"] == 0)

@@ -108,7 +108,7 @@ async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
     run_job(&agent, "stranger", &app("stranger", "nope")).await;
     let refused = task_events(&until_status(&agent, "stranger", "failed").await);
     assert!(
-        refused.contains("Vault: failed to derive vault token: Vault answered 400") && refused.contains("nope"),
+        refused.contains("Vault: failed to derive vault token: Vault returned 400") && refused.contains("nope"),
         "{refused}"
     );
 

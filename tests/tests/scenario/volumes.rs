@@ -146,12 +146,12 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     })
     .await;
     let node = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();
-    let names = async || {
+    let volume_names = async || {
         let node = agent.get(&format!("/v1/node/{node}")).await;
         node["HostVolumes"].as_object().unwrap().keys().cloned().collect::<Vec<_>>()
     };
     until("the node offers only the volume that exists", || async {
-        let names = names().await;
+        let names = volume_names().await;
         if names == ["fixed"] { Ok(()) } else { Err(names) }
     })
     .await;
@@ -161,7 +161,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     let is_running =
         |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");
     agent.wait_for_allocations("new", "the blocked job runs", is_running).await;
-    assert_eq!(names().await, ["fixed", "fresh"]);
+    assert_eq!(volume_names().await, ["fixed", "fresh"]);
     let old = agent.allocations("old").await;
     assert_eq!((old.len(), &old[0]["ClientStatus"]), (1, &Value::from("running")), "{old:?}");
     assert_eq!(old[0]["TaskStates"]["t"]["Restarts"], 0, "{old:?}");

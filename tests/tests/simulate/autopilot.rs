@@ -48,7 +48,7 @@ impl GossipView {
         };
         let mut statuses: BTreeMap<_, _> = raft.peer_health().into_iter().map(to_status).collect();
         for (id, (server, gossip_status)) in &self.0 {
-            let raft_member = statuses.remove(id).and_then(|statuses| statuses.raft_member);
+            let raft_member = statuses.remove(id).and_then(|status| status.raft_member);
             statuses
                 .insert(*id, ServerStatus { server: server.clone(), gossip_status: Some(*gossip_status), raft_member });
         }
@@ -94,8 +94,8 @@ pub async fn remove_server(workload: &Workload, id: ServerId, timeout: Duration)
             return leader.raft.transfer_leadership(None).await.map_err(|error| error.to_string());
         }
         let id = id.to_string();
-        let removal = operator::remove_peer(&leader.server, &Caller::anonymous(), PeerRef::Id(&id)).await;
-        removal.map_err(|error| error.to_string())
+        let result = operator::remove_peer(&leader.server, &Caller::anonymous(), PeerRef::Id(&id)).await;
+        result.map_err(|error| error.to_string())
     };
     let result = tokio::time::timeout(timeout, removal).await;
     workload.trace.log(format!("the operator asked s{index} to remove {id}: {result:?}"));

@@ -39,7 +39,7 @@ struct Inner {
     unsynced_changes: Vec<DirectoryChange>,
     directories: BTreeSet<PathBuf>,
     last_inode: u64,
-    /// The last vote that the mutant let through.
+    /// The last vote that the `VoteNotPersisted` mutant allowed to reach the disk.
     last_vote: Option<Vec<u8>>,
 }
 

@@ -155,13 +155,13 @@ impl Invariants {
             return unmet;
         }
         let index = running[0].raft.applied_index();
-        if running.iter().any(|item| item.raft.applied_index() != index) {
-            let indexes: Vec<u64> = running.iter().map(|item| item.raft.applied_index()).collect();
+        if running.iter().any(|server| server.raft.applied_index() != index) {
+            let indexes: Vec<u64> = running.iter().map(|server| server.raft.applied_index()).collect();
             unmet.push(format!("the servers are at {indexes:?}"));
         }
-        let leaders = running.iter().filter(|item| item.server.is_leader()).count();
+        let leaders = running.iter().filter(|running_server| running_server.server.is_leader()).count();
         if leaders != 1 {
-            unmet.push(format!("{leaders} servers lead"));
+            unmet.push(format!("{leaders} servers are leaders"));
         }
         let members = running[0].raft.configuration().members;
         let is_voter =

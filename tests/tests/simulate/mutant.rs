@@ -26,7 +26,7 @@ mutants! {
     SkippedEntry = "skipped-entry", "a follower skips some entries";
     AppliedTwice = "applied-twice", "a follower applies some entries twice";
     ClockInApply = "clock-in-apply", "a follower applies entries with its own clock";
-    StaleRead = "stale-read", "a follower answers reads without asking the leader (no ReadIndex)";
+    StaleRead = "stale-read", "a follower serves reads without contacting the leader (no ReadIndex)";
     OneClock = "one-clock", "timers use the wall clock, which jumps forward and back";
     LeaseRead = "lease-read", "a leader serves reads without confirming its leadership with a quorum";
     ForgottenCheck = "forgotten-check", "check-and-set of jobs is written without the check";

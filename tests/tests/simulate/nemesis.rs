@@ -50,7 +50,7 @@ pub struct Nemesis {
 
 /// One hour, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
-/// A server that the leader heard from this recently counts as reachable.
+/// A server that contacted the leader within this time counts as reachable.
 const RECENT_CONTACT: Duration = Duration::from_millis(200);
 /// How long the operator tries to remove a healthy server. No other fault starts meanwhile, because a pending removal
 /// and a lost disk could together cost the quorum.
@@ -125,8 +125,7 @@ impl Nemesis {
             hosts.iter_mut().for_each(Host::save_disk_image);
         }
         let mut due = Vec::new();
-        self.recoveries.retain_mut(|(target, recovery)| {
-            let is_due = *target <= now;
+        self.recoveries.retain_mut(|(due_at, recovery)| { let is_due = *due_at <= now;
             if is_due {
                 due.push(std::mem::replace(recovery, Recovery::Reconnect));
             }
@@ -312,7 +311,7 @@ impl Nemesis {
         match self.random.below(6) {
             0 => {
                 if let Some(unused_host) = hosts.iter().position(|host| host.incarnations == 0) {
-                    self.log(format!("s{unused_host} is new"));
+                    self.log(format!("s{unused_host} joins as a new server"));
                     self.schedule_recovery(0, 100, Recovery::Restart(unused_host));
                 }
             }
@@ -330,7 +329,7 @@ impl Nemesis {
                 self.schedule_recovery(700, 3000, Recovery::ReplaceDisk(target));
             }
             4 => {
-                self.log(format!("s{target} begins to move"));
+                self.log(format!("s{target} stops to change its address"));
                 hosts[target].crash();
                 self.recoveries
                     .retain(|(_, recovery)| !matches!(recovery, Recovery::Restart(index) if *index == target));

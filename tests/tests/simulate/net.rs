@@ -78,7 +78,7 @@ pub struct Net {
     pub duplicate_rate: AtomicU64,
     /// The longest delay, in ms.
     pub max_delay_ms: AtomicU64,
-    /// The voter and the candidate of the first vote request that was answered since this was last cleared.
+    /// The voter and the candidate of the first vote request that got a response since this was last cleared.
     pub last_vote: Mutex<Option<(String, String)>>,
     pub random: Random,
     pub trace: Trace,
@@ -187,7 +187,7 @@ impl Net {
                 let (term, job) = (token >> 40, (evaluation.namespace.clone(), evaluation.job_id.clone()));
                 let newest = self.newest_tokens.lock().unwrap().insert(term, token).unwrap_or(0);
                 if token <= newest {
-                    let text = format!("token {token} was given after token {newest} of the same term");
+                    let text = format!("token {token} was issued after token {newest} of the same term");
                     self.violations.lock().unwrap().push(text);
                 }
                 let conflicting = deliveries
@@ -196,9 +196,9 @@ impl Net {
                         delivery.job == job && delivery.token >> 40 == term && delivery.expires_at > now
                     })
                     .map(|(id, delivery)| (*id, delivery.token));
-                if let Some((conflicting, delivery)) = conflicting {
+                if let Some((conflicting, old_token)) = conflicting {
                     self.violations.lock().unwrap().push(format!(
-                        "two evaluations of job {} are in flight: {} with token {delivery} and {} with token {token}",
+                        "two evaluations of job {} are in flight: {} with token {old_token} and {} with token {token}",
                         job.1,
                         conflicting.short(),
                         evaluation.id.short()
@@ -406,12 +406,11 @@ impl Connection for Link {
         if duplicate {
             drop(serve(listener));
         }
-        let pending_response = pending_response.await;
+        let result = pending_response.await;
         if !incarnation.is_alive() || !self.deliver(&self.to, &self.from).await || !self.incarnation.is_alive() {
             return Err(self.time_out().await);
         }
-        let response = pending_response
-            .map_err(|_| RpcError::ConnectionLost { address: self.to.clone(), reason: "it ended".into() })??;
+        let response = result.map_err(|_| RpcError::ConnectionLost { address: self.to.clone(), reason: "it ended".into() })??;
         net.trace.hash_bytes(format!("{}<{} {method:?} {}", self.from, self.to, size(&response)).as_bytes());
         match method {
             Method::EvaluationDequeue if net.is_mutant_active(Mutant::DuplicateEvaluation) && response.len() > 40 => {

@@ -31,7 +31,8 @@ impl Random {
     }
 }
 
-/// The ordered record of a run: readable lines, and a hash over them and every message.
+/// The ordered record of a run: readable lines, and a hash over them and every message. The other fields are the start
+/// time, and whether messages are also recorded as lines (`MESSAGES=1`).
 #[derive(Clone, Debug)]
 pub struct Trace(Arc<Mutex<(Vec<String>, u64)>>, tokio::time::Instant, bool);
 

@@ -117,7 +117,7 @@ pub fn check(state: &State) -> Vec<String> {
         }
     }
     if unavailable.len() > MAX_PARALLEL {
-        violations.push(format!("updates have taken {unavailable:?} away at once"));
+        violations.push(format!("updates have made {unavailable:?} unavailable at once"));
     }
     violations
 }

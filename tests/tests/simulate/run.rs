@@ -152,7 +152,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
             let Some(running) = &host.running else { continue };
             for job in workload::JOBS {
                 if workload.read("the end", host.number, running, job).await.is_none() {
-                    return Err(vec![format!("s{} answers no reads after healing", host.number)]);
+                    return Err(vec![format!("s{} serves no reads after healing", host.number)]);
                 }
             }
         }
@@ -162,7 +162,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     };
     let violations = violations.await.err().unwrap_or_default();
     for line in &violations {
-        trace.log(format!("WRONG: {line}"));
+        trace.log(format!("VIOLATION: {line}"));
     }
     let mut counts = workload.counts.lock().unwrap().clone();
     counts.insert("states compared", invariants.states_compared);

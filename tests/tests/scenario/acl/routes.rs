@@ -14,7 +14,7 @@ use super::{owner_policy, run_in_namespace};
 /// added here.
 fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
     let policy_block =
-        |block: &str, policy_block: &dyn std::fmt::Display| format!("{block} {{ policy = \"{policy_block}\" }}\n");
+        |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
     let capability_block = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
     let namespace = |capabilities: AnyOf| capability_block("namespace \"hidden\"", json!([capabilities[0]]));
     let policy = match rule {

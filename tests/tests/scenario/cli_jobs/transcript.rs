@@ -31,7 +31,7 @@ fn is_id(word: &str) -> bool {
 
 /// A line without what differs between runs: IDs, times, ages and column widths.
 fn normalize(line: &str) -> String {
-    let part = |part: &str| {
+    let normalize_part = |part: &str| {
         let word = part.trim_end_matches(|c: char| !c.is_ascii_alphanumeric() && c != '-');
         let is_age = word.starts_with(|c: char| c.is_ascii_digit()) && word.ends_with(['s', 'm']);
         match word.find("periodic-").or(word.find("dispatch-")) {
@@ -43,8 +43,8 @@ fn normalize(line: &str) -> String {
     let is_time = |word: &&str| {
         word.starts_with(|c: char| c.is_ascii_digit()) && word.matches([':', '-']).count() >= 2 && !is_id(word)
     };
-    let word = |word: &str| word.split_inclusive(['"', '/', '(']).map(part).collect::<String>();
-    line.split_whitespace().filter(|word| !is_time(word)).map(word).collect::<Vec<_>>().join(" ")
+    let normalize_word = |word: &str| word.split_inclusive(['"', '/', '(']).map(normalize_part).collect::<String>();
+    line.split_whitespace().filter(|word| !is_time(word)).map(normalize_word).collect::<Vec<_>>().join(" ")
 }
 
 /// The lines that are compared. Of a monitor only the results count, since its progress depends on timing.
@@ -79,7 +79,7 @@ impl Recording {
             is_quoted ^= c == '"';
             c == ' ' && !is_quoted
         });
-        let word = |word: &str| match word.rsplit('=').next().unwrap() {
+        let substitute_id = |word: &str| match word.rsplit('=').next().unwrap() {
             value
                 if !id.is_empty() && (is_id(value) || value.contains("/periodic-") || value.contains("/dispatch-")) =>
             {
@@ -88,7 +88,7 @@ impl Recording {
             _ => word.replace('"', ""),
         };
         Self {
-            args: args.map(word).collect(),
+            args: args.map(substitute_id).collect(),
             input: input.to_owned(),
             out: out.to_owned(),
             err: err.to_owned(),
