@@ -137,11 +137,11 @@ impl Agent {
         }
     }
 
-    /// `HOST:PORT` of its RPC.
+    /// Its RPC address, as `HOST:PORT`.
     pub fn rpc_address(&self) -> String {
         format!("{}:{}", self.host, self.rpc_port)
     }
-    /// `HOST:PORT` of its gossip.
+    /// Its gossip address, as `HOST:PORT`.
     pub fn serf_address(&self) -> String {
         format!("{}:{}", self.host, self.serf_port)
     }

@@ -36,7 +36,7 @@ pub struct ExtraConfig {
     pub client_preamble: String,
 }
 
-/// A server with `bootstrap_expect = expect`; `extra` goes into its `server` block.
+/// Prepares a server with `bootstrap_expect = expect`; `extra` goes into its `server` block.
 pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
     let host = unique_address();
     let text = format!(
@@ -45,7 +45,7 @@ pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
     Agent::prepare_at(&host, &[], &text)
 }
 
-/// A client named `name` of the given servers.
+/// Prepares a client named `name` that connects to the given servers.
 pub fn client(name: &str, servers: &[Agent]) -> Agent {
     let host = unique_address();
     let addresses: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.rpc_address())).collect();
@@ -56,7 +56,7 @@ pub fn client(name: &str, servers: &[Agent]) -> Agent {
     Agent::prepare_at(&host, &[], &text)
 }
 
-/// The `tls_config` block for a role, `server` or `client`, with the certificates that `nomadctl tls` created in a directory.
+/// The `tls` block for a role, `server` or `client`, with the certificates that `nomadctl tls` created in a directory.
 pub fn tls_config(directory: &Path, role: &str) -> String {
     let path = |name: &str| directory.join(name).display().to_string();
     format!(

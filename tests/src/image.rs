@@ -52,8 +52,8 @@ impl Registry {
         run_command(command_in_netns(program, self.netns.as_deref()).args(arguments))
     }
 
-    /// Builds an image from busybox and what a script adds to its root, configures it with arguments of `umoci config`,
-    /// pushes it as `NAME:TAG`, and returns its reference.
+    /// Builds an image from busybox plus the files that `script` adds to its root, applies `config` (arguments of
+    /// `umoci config`), pushes it as `NAME:TAG`, and returns its reference.
     pub fn push(&self, name: &str, script: &str, config: &[&str]) -> String {
         self.push_as_docker(name, script, config, &Value::Null)
     }
@@ -88,7 +88,7 @@ impl Registry {
         std::fs::write(path, layer).expect("the layer is writable");
     }
 
-    /// Builds an image as an archive for the `load` key.
+    /// Builds an image as an archive for the docker driver's `load` option.
     pub fn save_archive(&self, name: &str, script: &str, to: &Path) {
         let layout = self.build_layout(name, script, &[]);
         let (from, to) = (format!("oci:{}:1", layout.display()), format!("docker-archive:{}:{name}", to.display()));

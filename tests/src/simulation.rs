@@ -1,5 +1,5 @@
-//! Many simulated nodes in one process. Each registers, sends heartbeats, holds its two streams and reports allocation
-//! status, with the client's real server selection. Its tasks are mocks that run at once.
+//! Many simulated nodes in one process. Each registers, sends heartbeats, holds its allocation and control streams open
+//! and reports allocation status, with the client's real server selection. Its tasks are mocks that start instantly.
 //!
 //! Not simulated: gossip, processes, and one connection per node (the nodes share a few). The load tests use this
 //! through `nomadd-simulated-nodes`.
@@ -17,13 +17,13 @@ use nomadd_runtime::{Runtime, TaskKind};
 /// The settings of a simulation.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `HOST:PORT` of the RPC of servers that the nodes know.
+    /// The RPC addresses (`HOST:PORT`) of the servers that the nodes start with.
     pub servers: Vec<String>,
     /// How many nodes there are.
     pub nodes: usize,
     /// How many connections they share for each server.
     pub connections: usize,
-    /// The number of the first node; those of two processes must differ.
+    /// The number of the first node. The ranges of two simulation processes must not overlap.
     pub first_number: usize,
     /// Certificates, when the servers speak TLS.
     pub tls: Option<TlsFiles>,

@@ -190,7 +190,7 @@ impl Vm {
     pub fn is_running(&mut self) -> bool {
         matches!(self.qemu.try_wait(), Ok(None))
     }
-    /// The id of the emulator.
+    /// The PID of the emulator.
     pub fn pid(&self) -> u32 {
         self.qemu.id()
     }

@@ -14,7 +14,8 @@ use super::throughput::{measure_reads, registration_requests, send_all};
 
 const JOBS: usize = 4_000;
 
-/// Reads and registrations with a token of ten policies, against an agent without ACLs, in alternating rounds.
+/// Compares read and registration rates using a token with ten policies against those of an agent without ACLs, in
+/// alternating rounds.
 pub async fn overhead() {
     let (without_acl, with_acl) =
         (Agent::durable().await, Agent::start(&[], &format!("{DURABLE_CONFIG}{ACL_ENABLED}")).await);

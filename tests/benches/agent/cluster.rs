@@ -38,7 +38,7 @@ fn register_job_request(number: usize, size: usize) -> Vec<u8> {
     encode_request("PUT", "/v1/jobs", job.to_string().as_bytes())
 }
 
-/// Writes through a server until one succeeds.
+/// Retries a write through a server until it succeeds.
 async fn write_until_accepted(server: &Agent, number: usize) {
     let (started_at, bytes) = (Instant::now(), register_job_request(number, 0));
     while started_at.elapsed() < TIMEOUT {

@@ -28,7 +28,7 @@ pub async fn startup_latency_and_memory() {
     let image = registry.push("bench:1", "", &[]);
     let path = directory.path().join("started");
     let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
-    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
+    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo failed");
     let mut start_pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let mut samples = Vec::new();

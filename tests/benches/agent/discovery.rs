@@ -96,7 +96,7 @@ pub async fn templated_task_latency() {
     );
 }
 
-/// Answers per second for a service of ten instances.
+/// DNS answers per second for a service with ten instances.
 pub async fn dns_throughput() {
     const WINDOW: usize = 32;
     let port = free_port();
@@ -173,14 +173,14 @@ pub async fn idle_check_cost() {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", agent.pid())).expect("the agent runs");
         stat.split(' ').skip(13).take(2).map(|field| field.parse::<f64>().expect("a number")).sum::<f64>()
     };
-    let index = async || {
+    let applied_index = async || {
         let agent_self = agent.get("/v1/agent/self").await;
         agent_self["stats"]["raft"]["applied_index"]
             .as_str()
             .and_then(|index| index.parse::<f64>().ok())
             .expect("an index")
     };
-    let (first_index, first_ticks) = (index().await, ticks());
+    let (first_index, first_ticks) = (applied_index().await, ticks());
     tokio::time::sleep(Duration::from_secs(20)).await;
     // A tick is a hundredth of a second, so ticks per second are percent of a core.
     let load = "100 allocations with 20 checks each, for 20 s";
@@ -196,7 +196,7 @@ pub async fn idle_check_cost() {
         "Raft writes while no check changes",
         "entries",
         Better::Lower,
-        &[index().await - first_index],
+        &[applied_index().await - first_index],
         0.0,
         load,
     );

@@ -35,7 +35,7 @@ pub async fn idle_agent() {
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     for number in 0..PURGED_JOBS {
         let reply = connection.send(&encode_request("DELETE", &format!("/v1/job/gone-{number}?purge=true"), b"")).await;
-        assert!(reply.is_ok_and(|reply| reply.status == 200), "the job is purged");
+        assert!(reply.is_ok_and(|reply| reply.status == 200), "the purge request failed");
     }
     connection.send(&encode_request("PUT", "/v1/system/gc", b"")).await.expect("a response");
     until("all evaluations are garbage collected", || async {

@@ -48,8 +48,8 @@ async fn nodes_with_status(server: &Host, status: &str) -> Result<Vec<String>, S
     Ok(matching.map(|node| node["Name"].as_str().unwrap_or_default().to_owned()).collect())
 }
 
-/// Time from cutting a host's link until its node is `down`. Every second host drops everything from the server but its
-/// own RPC, so other nodes must probe it as witnesses.
+/// Time from cutting a host's link until its node is `down`. Every second host drops all TCP traffic from the server to
+/// its HTTP and gossip ports, so other nodes must probe it on the server's behalf, as witnesses.
 pub async fn failure_detection_time() {
     with_lab(|lab| async move {
         let (server, clients) = form_cluster(&lab, 12, |number, host, server| {

@@ -21,7 +21,7 @@ pub async fn start_rate_and_adoption_time() {
     agent.wait_until_node_ready().await;
     let (path, directory) = (agent.path().join("started"), agent.path().display().to_string());
     let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
-    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
+    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo failed");
     let mut start_pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
     let (mut start_rates, mut adoption_times) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {

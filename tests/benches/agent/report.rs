@@ -9,7 +9,7 @@ pub enum Better {
     Higher,
 }
 
-/// Prints one line; the value is the median of the samples.
+/// Prints one row, whose value is the median of the samples. `load` describes the workload and setup.
 pub fn print_row(name: &str, unit: &str, better: Better, samples: &[f64], goal: f64, load: &str) {
     print_json_line(name, unit, better, samples, percentile(samples, 0.5), goal, load);
 }

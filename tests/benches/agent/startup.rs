@@ -27,7 +27,7 @@ pub async fn time_to_ready() {
     print_row("agent -dev from exec to a ready node", "ms", Better::Lower, &samples, 100.0, "idle host, median");
 }
 
-/// kill -9 with 1,000 jobs, restart → serving.
+/// Time from a restart after kill -9 until an agent with 1,000 jobs serves them.
 pub async fn restart_after_kill() {
     let mut agent = Agent::start(&[], DURABLE_CONFIG).await;
     agent.wait_until_node_ready().await;
@@ -50,7 +50,7 @@ pub async fn restart_after_kill() {
     );
 }
 
-/// `nomadctl job status` as a process.
+/// The wall time of one `nomadctl job status` process.
 pub async fn cli_latency() {
     let agent = Agent::dev().await;
     register_jobs(agent.port, 4, 10, "shown").await;
@@ -62,7 +62,7 @@ pub async fn cli_latency() {
             .env("NOMAD_ADDR", agent.address())
             .output();
         samples.push(started.elapsed().as_secs_f64() * 1000.0);
-        assert!(output.is_ok_and(|output| output.status.success()), "nomadctl job status succeeds");
+        assert!(output.is_ok_and(|output| output.status.success()), "nomadctl job status failed");
     }
     print_row("nomadctl job status as a process", "ms", Better::Lower, &samples, 8.0, "10 jobs, median of 40");
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::report::{Better, print_latency_rows as print_latency, print_row};
+use super::report::{Better, print_latency_rows, print_row};
 use nomadd_tests::load::http::{Connection, encode_request};
 
 const JOBS: usize = 120;
@@ -18,8 +18,8 @@ const WARMUP_JOBS: usize = 20;
 pub async fn raw_exec_latency() {
     let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARMUP_JOBS);
     let (process, api) = measure_driver("raw_exec").await;
-    print_latency("PUT /v1/jobs to the task's process running", &process, 15.0, &load);
-    print_latency("PUT /v1/jobs to the API reporting running", &api, 40.0, &load);
+    print_latency_rows("PUT /v1/jobs to the task's process running", &process, 15.0, &load);
+    print_latency_rows("PUT /v1/jobs to the API reporting running", &api, 40.0, &load);
 }
 
 /// The same for the exec driver.
@@ -27,7 +27,7 @@ pub async fn exec_latency() {
     let load =
         format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARMUP_JOBS);
     let (process, _) = measure_driver("exec").await;
-    print_latency("PUT /v1/jobs to the process of an exec task running", &process, 60.0, &load);
+    print_latency_rows("PUT /v1/jobs to the process of an exec task running", &process, 60.0, &load);
 }
 
 /// Each job's milliseconds until its process ran, and until the API reported it.
@@ -39,7 +39,7 @@ async fn measure_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
     agent.wait_until_node_ready().await;
     let pipe_path = directory.path().join("started");
     let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&pipe_path).status();
-    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo works");
+    assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo failed");
     let mut start_pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&pipe_path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let (mut process, mut api) = (Vec::new(), Vec::new());

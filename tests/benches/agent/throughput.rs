@@ -1,4 +1,5 @@
-//! Throughput: reads at 64 connections, and jobs registered durably at 16, by a small generator on the same two cores.
+//! Throughput of reads over 64 connections and of durable job registrations over 16. A small load generator shares the
+//! agent's two cores.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

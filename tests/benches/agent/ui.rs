@@ -1,4 +1,5 @@
-//! The web UI in Chromium: first load, time to the job list, time from a change to the screen, and a fast log.
+//! The web UI in Chromium: first load, time to the job list, time from a change to the screen, and following a
+//! high-volume log.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -15,7 +15,7 @@ use nomadd_tests::load::http::Connection;
 const WATCHERS: usize = 10_000;
 const WRITES: usize = 20_000;
 const ROUNDS: usize = 5;
-/// By then an agent has written its snapshot and released the memory that it used for it.
+/// After this long, the agent has written its snapshot and released the memory that it used for it.
 const SETTLE_TIME: Duration = Duration::from_secs(25);
 const NO_CONNECTION_LIMIT: &str = "limits {\n  http_max_conns_per_client = 0\n}\n";
 

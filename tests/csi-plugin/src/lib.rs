@@ -1,11 +1,11 @@
 //! A small CSI plugin for tests. A volume is a directory below a root that several instances on one host may share.
 //!
-//! | below the root | |
+//! | path below the root | content |
 //! |---|---|
 //! | `volumes/ID`, `snapshots/ID` | the data |
 //! | `state.json` | capacities, attachments and snapshots; changed only under a lock on the root |
 //! | `calls.log` | a line `NODE CALL` for each call that changes something |
-//! | `faults/CALL` | written by a test: `hang` while the file exists, `fail`, or once `crash` or `crash-after` the call's work |
+//! | `faults/CALL` | a fault injected by a test: `hang` while the file exists, `fail`, or exit once, before (`crash`) or after (`crash-after`) handling the call |
 
 mod controller;
 mod node;

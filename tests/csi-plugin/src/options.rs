@@ -20,7 +20,7 @@ pub struct Options {
     pub node_id: String,
     /// The permissions of new volumes.
     pub mode: u32,
-    /// The segments of this node, and of volumes that are created without a requirement.
+    /// The topology segments of this node, and of volumes that are created without a topology requirement.
     pub topology: Map,
     /// The secrets that every call with a `secrets` field must include.
     pub secrets: Map,

@@ -16,12 +16,12 @@ pub fn log_segment(data: &[u8]) -> bool {
     nomadd_raft::check_segment(&repaired).is_ok()
 }
 
-/// A stored command must survive a round trip and apply to any state.
+/// A stored command must survive a round trip, and applying it to any state must not panic.
 pub fn command(data: &[u8]) -> bool {
     let Ok(command) = Command::decode(data) else { return false };
-    let round_tripped = command.encode().unwrap_or_else(|error| panic!("cannot encode a decoded command: {error}"));
+    let encoded = command.encode().unwrap_or_else(|error| panic!("cannot encode a decoded command: {error}"));
     let round_tripped =
-        Command::decode(&round_tripped).unwrap_or_else(|error| panic!("cannot decode an encoded command: {error}"));
+        Command::decode(&encoded).unwrap_or_else(|error| panic!("cannot decode an encoded command: {error}"));
     // Compared by their debug output, because NaN is not equal to itself.
     assert_eq!(format!("{round_tripped:?}"), format!("{command:?}"), "a command survives a round trip");
     let mut state = State::new();

@@ -24,9 +24,8 @@ pub fn raft_message(data: &[u8]) -> bool {
 /// Asserts that a decoded value survives a round trip.
 fn round_trips<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(data: &[u8]) -> bool {
     let Ok(message) = decode::<T>(data) else { return false };
-    let round_tripped = encode(&message).unwrap_or_else(|error| panic!("cannot encode a decoded message: {error}"));
-    let round_tripped: T =
-        decode(&round_tripped).unwrap_or_else(|error| panic!("cannot decode an encoded message: {error}"));
+    let encoded = encode(&message).unwrap_or_else(|error| panic!("cannot encode a decoded message: {error}"));
+    let round_tripped: T = decode(&encoded).unwrap_or_else(|error| panic!("cannot decode an encoded message: {error}"));
     assert_eq!(format!("{round_tripped:?}"), format!("{message:?}"), "a message survives a round trip");
     true
 }

@@ -16,7 +16,7 @@ pub fn running_allocations(lab_id: &str, job: &str) -> Vec<(String, String)> {
         }
         // Skip the task's own children, and zombies.
         let is_child =
-            process::parent(pid).is_some_and(|is_child| process::env_var(is_child, "LAB").as_deref() == Some(lab_id));
+            process::parent(pid).is_some_and(|parent| process::env_var(parent, "LAB").as_deref() == Some(lab_id));
         if !is_child && process::is_running(pid) {
             found.extend(env_var("NOMAD_ALLOC_ID").zip(env_var("NOMAD_ALLOC_NAME")));
         }
@@ -33,11 +33,11 @@ impl StartLog {
     /// Reads the records.
     pub fn read(shared: &Path) -> Self {
         let text = std::fs::read_to_string(shared.join("starts")).unwrap_or_default();
-        let line = |line: &str| {
+        let parse_line = |line: &str| {
             let mut fields = line.split(' ').map(str::to_owned);
             Some((fields.next()?, fields.next()?, fields.next()?))
         };
-        Self(text.lines().filter_map(line).collect())
+        Self(text.lines().filter_map(parse_line).collect())
     }
     /// The allocations that were started.
     pub fn ids(&self) -> impl Iterator<Item = &str> {

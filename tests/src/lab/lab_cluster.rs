@@ -15,8 +15,8 @@ const AGENT_ARGUMENTS: &str = "-config=/tmp/agent.hcl";
 pub const CLIENT_CONFIG: &str =
     "data_dir = \"/tmp/data\"\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// The configuration of a server with `bootstrap_expect = expect`. `extra` goes into its `server` block, the last
-/// argument at the top level.
+/// The configuration of a server with `bootstrap_expect = expect`. `extra` goes into its `server` block, `top_level`
+/// outside it.
 pub fn server_config(name: &str, expect: usize, extra: &str, top_level: &str) -> String {
     format!(
         "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top_level}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"

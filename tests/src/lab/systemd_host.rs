@@ -61,7 +61,8 @@ impl SystemdHost {
         Self::power_on(number, directory, format!("{}-{number}", lab.id())).await
     }
 
-    /// Waits until the host has powered off, and boots it again with the same address and `/lab/own`.
+    /// Waits until the host has powered off, and boots it again with the same address and persistent directory
+    /// (`/lab/own`).
     pub async fn reboot(self) -> Self {
         let init_pid = self.init_pid;
         until("the host powers off", || async {
@@ -132,7 +133,7 @@ impl SystemdHost {
     pub fn address(&self) -> String {
         format!("10.77.0.{}", self.number)
     }
-    /// A path below the host's `/lab/own`, as the test sees it.
+    /// A path below the host's persistent directory `/lab/own`, as the test sees it.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join("own").join(name)
     }
@@ -183,7 +184,7 @@ impl SystemdHost {
         self.sh("cp /lab/own/nomadd.service /run/systemd/system/ && systemctl daemon-reload && systemctl start nomadd")
             .await;
     }
-    /// Kills the agent with SIGKILL and waits until systemd has restarted it and it serves.
+    /// Kills the agent with SIGKILL and waits until systemd has restarted it and reports it active.
     pub async fn kill_agent(&self) {
         let old_pid = self.unit_property("nomadd", "MainPID").await;
         self.sh("systemctl kill -s KILL --kill-whom=main nomadd").await;

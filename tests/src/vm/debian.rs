@@ -46,7 +46,7 @@ pub fn debian_vm_config(files: &Path, work_dir: &Path) -> VmConfig {
     let (steps_image, initrd) = (work_dir.join("steps.img"), work_dir.join("initrd"));
     let mut mkfs = Command::new("mke2fs");
     mkfs.args(["-q", "-t", "ext4", "-O", "^has_journal", "-d"]).arg(files).arg(&steps_image).arg("1G");
-    assert!(mkfs.output().expect("mke2fs runs: install e2fsprogs").status.success(), "mke2fs succeeds");
+    assert!(mkfs.output().expect("mke2fs runs: install e2fsprogs").status.success(), "mke2fs failed");
     let mut archive = Initrd::new(&kernel, INIT_SCRIPT);
     for module in MODULES {
         archive.add_module(&kernel, module);

@@ -1,4 +1,5 @@
-//! Adopted tasks of every driver: exec with a terminal, signals, statistics, restarts and OOM kills work as before.
+//! Tasks of every driver that a restarted agent has adopted: exec with a terminal, signals, statistics, restarts and
+//! OOM kills work as before.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, with_lab};

@@ -124,11 +124,11 @@ fn bridge_groups_are_reachable_by_mapped_ports_and_isolated_from_each_other() {
 async fn bridge_isolation(lab: Lab) {
     let host = boot(&lab, "").await;
     let static_network = json!({ "Mode": "bridge", "ReservedPorts": [{ "Label": "http", "Value": 8080, "To": 80 }] });
-    let dynamic = json!({ "Mode": "bridge", "DynamicPorts": [{ "Label": "http", "To": -1 }] });
+    let dynamic_network = json!({ "Mode": "bridge", "DynamicPorts": [{ "Label": "http", "To": -1 }] });
     let greeter_on_all = |greeting: &str| greeter_config("", "${NOMAD_PORT_http}", greeting);
     let groups = [
         group(&lab, "fixed", &static_network, &greeter_on_all("first")),
-        group(&lab, "drawn", &dynamic, &greeter_on_all("second")),
+        group(&lab, "drawn", &dynamic_network, &greeter_on_all("second")),
         group(&lab, "inner", &json!({ "Mode": "bridge" }), &greeter_config("127.0.0.1", "80", "third")),
     ];
     register(&host, &job("web", &groups)).await;
@@ -136,8 +136,8 @@ async fn bridge_isolation(lab: Lab) {
     let second = until_allocation(&host, "web", "drawn", "runs", is_running).await;
     let third = until_allocation(&host, "web", "inner", "runs", is_running).await;
     until_receives(&host, 8080, "first").await;
-    let dynamic = second["AllocatedResources"]["Shared"]["Ports"][0]["Value"].as_u64().unwrap();
-    until_receives(&host, u16::try_from(dynamic).unwrap(), "second").await;
+    let dynamic_port = second["AllocatedResources"]["Shared"]["Ports"][0]["Value"].as_u64().unwrap();
+    until_receives(&host, u16::try_from(dynamic_port).unwrap(), "second").await;
 
     let address = first["NetworkStatus"]["Address"].as_str().unwrap().to_owned();
     assert!(address.starts_with("172.26.") && first["NetworkStatus"]["InterfaceName"] == "eth0", "{first}");
@@ -176,10 +176,10 @@ async fn bridge_isolation(lab: Lab) {
     let adopted = until_allocation(&host, "web", "fixed", "runs", is_running).await;
     assert_eq!((id(&adopted), &adopted["NetworkStatus"]), (id(&first), &first["NetworkStatus"]));
     until_receives(&host, 8080, "first").await;
-    let node = host.get("/v1/nodes").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
+    let node_id = host.get("/v1/nodes").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     host.ctl(&["alloc", "restart", &id(&first)]).await.expect_ok();
     until_receives(&host, 8080, "first").await;
-    let node = host.get(&format!("/v1/node/{node}")).await.unwrap();
+    let node = host.get(&format!("/v1/node/{node_id}")).await.unwrap();
     let modes: Vec<_> =
         node["NodeResources"]["Networks"].as_array().unwrap().iter().map(|n| n["Mode"].clone()).collect();
     assert!(modes.contains(&json!("bridge")), "{modes:?}");
@@ -222,9 +222,9 @@ async fn systemd_unit_network(lab: Lab) {
     host.kill_agent().await;
     let _stopped: Value = host.call(Request::delete("/v1/job/web")).await.unwrap();
     until("the networks are cleaned up", || async {
-        let remaining = "ip -o link show type veth | grep -v ' eth0'; iptables -t nat -S | grep -- --to-destination; \
+        let list_leftovers = "ip -o link show type veth | grep -v ' eth0'; iptables -t nat -S | grep -- --to-destination; \
             ls /lab/own/data/client/networks; true";
-        let remaining = host.sh(remaining).await;
+        let remaining = host.sh(list_leftovers).await;
         if remaining.is_empty() { Ok(()) } else { Err((remaining, host.agent_log().await)) }
     })
     .await;
@@ -289,13 +289,13 @@ async fn selected_networks(lab: Lab) {
     let host = lab.add_host("one");
     host.sh("ip link add inner type bridge && ip addr add 10.88.0.1/24 dev inner && ip link set inner up");
     host.sh("ip -6 addr add fd00:88::1/64 dev inner nodad && mkdir /tmp/cni");
-    let custom_cni = json!({ "cniVersion": "0.4.0", "name": "mine", "plugins": [{ "type": "ptp", "ipMasq": false,
+    let conflist = json!({ "cniVersion": "0.4.0", "name": "mine", "plugins": [{ "type": "ptp", "ipMasq": false,
         "ipam": { "type": "host-local", "dataDir": "/run/cni", "subnet": "172.26.200.0/24" } }] });
-    host.write_file("cni/mine.conflist", &custom_cni.to_string());
+    host.write_file("cni/mine.conflist", &conflist.to_string());
     let host_network =
         |name: &str, range: &str| format!("  host_network \"{name}\" {{\n    cidr = \"{range}\"\n  }}\n");
-    let (ipv4_network, ipv6) = (host_network("inner", "10.88.0.0/24"), host_network("six", "fd00:88::/64"));
-    start_agent(&host, &format!("  cni_config_dir = \"/tmp/cni\"\n{ipv4_network}{ipv6}")).await;
+    let (ipv4_network, ipv6_network) = (host_network("inner", "10.88.0.0/24"), host_network("six", "fd00:88::/64"));
+    start_agent(&host, &format!("  cni_config_dir = \"/tmp/cni\"\n{ipv4_network}{ipv6_network}")).await;
 
     let port = |value: u16, to: u16| json!({ "Label": "http", "Value": value, "To": to, "HostNetwork": "inner" });
     let sleep_config = json!({ "command": "/bin/sleep", "args": ["100000"] });

@@ -48,7 +48,7 @@ async fn clock_jumps(lab: Lab) {
         }
         until_offset_visible(&cluster.clients[0], seconds).await;
         assert_undisturbed(&cluster, &writer, &format!("the clocks of others {description}")).await;
-        // Any leader then has a different clock than its followers.
+        // Reset all clocks, so that in the next round any leader's clock differs from its followers'.
         cluster.hosts().for_each(|host| set_offset(host, 0));
     }
     let (count, failures) = writer.finish(&cluster).await;

@@ -1,4 +1,4 @@
-//! Kills one, several and all agents, and restarts them in turn, while jobs run under a write workload.
+//! Kills one, several and all agents, and does a rolling restart, while jobs run under a write workload.
 
 use std::time::Duration;
 

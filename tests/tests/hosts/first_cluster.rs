@@ -101,7 +101,7 @@ async fn first_cluster(lab: Lab) {
         .await;
     }
 
-    // A duplicate name.
+    // A server with a duplicate name cannot join.
     let duplicate = lab.add_host("twin");
     duplicate.write_file("server.hcl", SERVER_CONFIG);
     duplicate.start_agent("agent", "-config=server.hcl");
@@ -188,13 +188,13 @@ async fn first_cluster(lab: Lab) {
     assert_eq!(parse_value(&status, "Client Status"), "running");
 
     // The leader is killed; running tasks are unaffected.
-    let leader = until("a leader is elected", || async {
+    let leader_name = until("a leader is elected", || async {
         let output = servers[0].ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         members.iter().find(|row| row["Leader"] == "true").map(|row| row["Name"].clone()).ok_or(output)
     })
     .await;
-    let leader = servers.iter().find(|server| leader.starts_with(server.name())).unwrap();
+    let leader = servers.iter().find(|server| leader_name.starts_with(server.name())).unwrap();
     leader.kill_agent("agent");
     let survivor = servers.iter().find(|server| server.name() != leader.name()).unwrap();
     until("a new leader is elected", || async {
@@ -227,12 +227,11 @@ async fn first_cluster(lab: Lab) {
     until_api_up(leaving, &[]).await;
     // A server can announce its leave only after it has rejoined the others.
     until("the server sees the others as alive again", || async {
-        let rows = leaving.ctl(&["server", "members"]).await;
-        if rows.stdout.matches(" alive ").count() == 3 { Ok(()) } else { Err(rows) }
+        let output = leaving.ctl(&["server", "members"]).await; if output.stdout.matches(" alive ").count() == 3 { Ok(()) } else { Err(output) }
     })
     .await;
     assert_eq!(leaving.stop_agent("agent", "INT").await, 0);
-    until("the server's status is left", || async {
+    until("the server is listed as having left", || async {
         let output = leader.ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         let left = members.iter().any(|row| row["Name"].starts_with(leaving.name()) && row["Status"] == "left");

@@ -1,5 +1,5 @@
 //! The scenario `../shared/scenarios/hello`: one server and two clients on one host with separate ports, and a docker
-//! job with the legacy task-level `netns_path` block. Only the image's registry is replaced.
+//! job with the legacy task-level `network` block. Only the image's registry is replaced.
 
 use nomadd_tests::ctl::parse_table;
 use nomadd_tests::image::Registry;

@@ -97,7 +97,7 @@ async fn slice_weight(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let (allocation, slice) = run_two_tasks(&host).await;
     let id = allocation["ID"].as_str().unwrap();
-    // Simulate a slice that systemd created implicitly, as releases before 252 do.
+    // Simulate a slice that systemd created implicitly, as it does before version 252.
     host.sh(&format!("systemctl set-property --runtime {slice} CPUWeight=100")).await;
     let restart = Request::put(format!("/v1/client/allocation/{id}/restart")).json(&json!({ "TaskName": "one" }));
     let _: Value = host.call(restart.unwrap()).await.unwrap();

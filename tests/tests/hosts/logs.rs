@@ -1,4 +1,5 @@
-//! `job logs` by time, from the journals of the hosts that ran the tasks; and task output on a full disk.
+//! `job logs` with time filters, served from the journals of the hosts that ran the tasks; and task output on a full
+//! disk.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

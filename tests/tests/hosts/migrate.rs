@@ -27,7 +27,7 @@ async fn migrate(lab: Lab) {
     let (first_id, first) = running_allocation(&cluster).await;
     until_recorded(&cluster, &format!("{first} finds")).await;
 
-    // More than one chunk of the stream, and a symbolic link.
+    // A file larger than one chunk of the migration stream, and a symbolic link.
     let data = client_named(&cluster, &first).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
     let data = data.trim();
     client_named(&cluster, &first).sh(&format!("head -c 3000000 /dev/urandom >{data}/large && ln -s kept {data}/link"));

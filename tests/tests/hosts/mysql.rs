@@ -106,7 +106,7 @@ async fn query(host: &Host, statement: &str) -> String {
 
 async fn stop(host: &Host) {
     host.ctl(&["job", "stop", "mysql-5.7"]).await.expect_ok();
-    until("the allocations are complete and the port is free", || async {
+    until("the allocations are complete", || async {
         let allocations = host.get("/v1/job/mysql-5.7/allocations").await?;
         let all_complete =
             allocations.as_array().into_iter().flatten().all(|allocation| allocation["ClientStatus"] == "complete");

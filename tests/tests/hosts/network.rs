@@ -15,7 +15,7 @@ fn other_servers(cluster: &LabCluster, index: usize) -> Vec<&Host> {
     (0..cluster.servers.len()).filter(|other| *other != index).map(|other| &cluster.servers[other]).collect()
 }
 
-/// Asserts that the remaining servers elect a new leader and accept writes.
+/// Waits until the remaining servers have elected a new leader and accept writes.
 async fn until_new_leader(cluster: &LabCluster, writer: &Writer, leader: usize) {
     let rest = other_servers(cluster, leader);
     until("a new leader is elected", || async {
@@ -26,7 +26,7 @@ async fn until_new_leader(cluster: &LabCluster, writer: &Writer, leader: usize) 
     writer.until_acknowledged().await;
 }
 
-/// Asserts that all servers keep reporting a leader and all nodes as ready.
+/// Asserts that all servers keep reporting all nodes as ready.
 async fn assert_stable(cluster: &LabCluster) {
     assert_stable_for(cluster, STABLE_PERIOD).await;
 }
@@ -48,7 +48,8 @@ pub async fn assert_stable_for(cluster: &LabCluster, duration: Duration) {
     }
 }
 
-/// The number of leader loops on each server, in ascending order. A few are idle on every server.
+/// The number of leader-loop tasks on each server, in ascending order. A few exist on every server, where they stay
+/// idle unless it is the leader.
 async fn leader_loops(cluster: &LabCluster) -> Result<Vec<u64>, String> {
     let mut counts = Vec::new();
     for server in &cluster.servers {
@@ -106,7 +107,7 @@ async fn partitions(lab: Lab) {
 
     println!("== two followers cannot reach each other, but both reach the leader");
     // Retry if the leader was starved for half a second, since an election is then correct.
-    until("the leader stays, since it reaches all servers", || async {
+    until("the leader keeps its leadership, since it reaches all servers", || async {
         let index = cluster.leader().await;
         let leader = &cluster.servers[index];
         let [first, second] = other_servers(&cluster, index).try_into().ok().unwrap();

@@ -37,7 +37,7 @@ async fn propagation(lab: Lab) {
     let host = SystemdHost::boot(&lab, "host").await;
     let registry = Registry::start_in(host.netns_path()).await;
     let image = registry.push("mounts:1", "", &[]);
-    // The default on hosts that are not containers.
+    // A shared root mount is the default on hosts that are not containers.
     host.sh("mount --make-rshared / && mkdir -p /srv/data && mount -t tmpfs data /srv/data").await;
     host.start_agent(AGENT).await;
     for driver in ["docker", "exec", "raw_exec"] {

@@ -1,5 +1,5 @@
 //! Host shutdown with running tasks: systemd stops the agent, which stops its tasks in lifecycle order with their own
-//! timeouts. An agent restart affects no task, and an agent stop only those of a node that drains on shutdown.
+//! timeouts. An agent restart affects no task. Stopping the agent affects tasks only on a node that drains on shutdown.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

@@ -1,5 +1,5 @@
-//! A node whose disk fills up, through a pull and through a task. Task events report both, and work resumes when space
-//! is freed.
+//! A node whose disk is filled, first by an image pull and then by a task. Task events report both, and work resumes
+//! when space is freed.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, with_lab};

@@ -44,7 +44,7 @@ plugin "docker" {
 }
 "#;
 
-/// Wraps the plugin of the same name, and records its run time in nanoseconds.
+/// Wraps the CNI plugin of the same name, and records its run time in nanoseconds.
 const TIMING_WRAPPER: &str = r#"#!/bin/sh
 export PATH=/opt/cni/bin:/usr/libexec/cni:/usr/lib/cni:$PATH
 begun=$(date +%s%N)
@@ -221,12 +221,12 @@ async fn measure_logs(lab: Lab) {
         assert!(!events.contains("could not be written"), "{events}");
         print_row(&format!("task log to files and journal: {id}"), unit, "higher", vec![speed], goal);
     }
-    // For comparison, journald's own rate on a unit's output, with a task's number of fields and with none.
+    // For comparison, journald's own rate on a unit's output, with as many extra fields as a task has and with none.
     let fields = ["NAMESPACE", "JOB_ID", "GROUP", "TASK", "ALLOC_ID", "NODE_ID"];
     let fields = fields.map(|field| format!("-p LogExtraFields=NOMAD_{field}=x")).join(" ");
     for (name, fields) in [("named", &*fields), ("plain", "")] {
-        let unit = format!("-p LogRateLimitIntervalSec=0 -p SyslogIdentifier={name} {fields}");
-        host.sh(&format!("systemd-run --quiet --wait {unit} sh -c 'seq 300000; sleep 1'")).await;
+        let properties = format!("-p LogRateLimitIntervalSec=0 -p SyslogIdentifier={name} {fields}");
+        host.sh(&format!("systemd-run --quiet --wait {properties} sh -c 'seq 300000; sleep 1'")).await;
     }
     for (label, journal_match, goal) in [
         ("lines of a task arriving in the journal", "NOMAD_JOB_ID=lines SYSLOG_IDENTIFIER=t", 50_000.0),

@@ -17,7 +17,7 @@ const CREATE_EXPIRED_CERT: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shar
       -extfile names -out global-client-nomad.pem && \
     while openssl x509 -checkend -1 -noout -in global-client-nomad.pem; do sleep 0.1; done) >/dev/null 2>&1";
 
-/// The `tls_block` block with files from a directory that all hosts share.
+/// The `tls` block with files from a directory that all hosts share.
 fn tls_block(ca: &str, directory: &str, role: &str) -> String {
     format!(
         "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"/tmp/shared/{ca}/nomad-agent-ca.pem\"\n  cert_file = \"/tmp/shared/{directory}/global-{role}-nomad.pem\"\n  key_file = \"/tmp/shared/{directory}/global-{role}-nomad-key.pem\"\n}}\n"
@@ -71,7 +71,7 @@ async fn untrusted_peers(lab: Lab) {
     until("the client with a valid certificate is registered", || async {
         match node_count().await {
             Ok(1) => Ok(()),
-            other_key => Err(format!("{other_key:?} {}", first.log("agent"))),
+            result => Err(format!("{result:?} {}", first.log("agent"))),
         }
     })
     .await;

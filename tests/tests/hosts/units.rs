@@ -125,13 +125,10 @@ async fn limits_and_exits(lab: Lab) {
     assert_eq!(host.sh(&limit).await.trim(), (32 << 20).to_string());
     let first_pid = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
     let check = format!("pid={first_pid}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
-    let line = until("the shell has exec'd the command", || async {
-        let line = host.sh(&check).await;
-        if line.starts_with("sleep 100000") { Ok(line) } else { Err(line) }
-    })
+    let process_info = until("the shell has exec'd the command", || async { let output = host.sh(&check).await; if output.starts_with("sleep 100000") { Ok(output) } else { Err(output) } })
     .await;
-    let memory = line.lines().find(|line| line.contains(":memory:")).map_or(&*line, |line| line);
-    assert!(memory.contains(&unit), "the task is not in its unit: {line}");
+    let memory = process_info.lines().find(|line| line.contains(":memory:")).map_or(&*process_info, |line| line);
+    assert!(memory.contains(&unit), "the task is not in its unit: {process_info}");
     // Neither the command nor the environment is in the unit.
     let unit_properties = host.sh(&format!("systemctl show {unit}; systemctl cat {unit}")).await;
     assert!(
@@ -526,8 +523,8 @@ async fn journal(lab: Lab) {
         }
     }
 
-    // Output that the job excludes from log files is not in the journal either, and a burst of lines reaches one of the
-    // two.
+    // Output that the job excludes from log files is not in the journal either. Each line of a burst is either in the
+    // journal or reported there as being only in the log file.
     let mut unlogged = job("silent", "batch", &[("t", "echo secret")]);
     unlogged["Job"]["TaskGroups"][0]["Tasks"][0]["LogConfig"]["Disabled"] = json!(true);
     register(&host, &unlogged).await;
@@ -561,14 +558,13 @@ async fn unit_name_conflict(lab: Lab) {
     register(&host, &body).await;
     let allocation = until_status(&host, "web", "running").await;
     let (id, short) = (allocation["ID"].as_str().unwrap().to_owned(), short_id(&allocation));
-    let restart = format!("/v1/client/allocation/{id}/restart");
-    let restart = || Request::put(restart.clone()).json(&json!({})).unwrap();
+    let restart_path = format!("/v1/client/allocation/{id}/restart"); let restart = || Request::put(restart_path.clone()).json(&json!({})).unwrap();
 
     // Another unit has the next name, so the task uses its fallback name.
-    let unit_name = |restart: u32| format!("web.g.t.{short}.{restart}.service");
+    let unit_name = |attempt: u32| format!("web.g.t.{short}.{attempt}.service");
     host.sh(&format!("systemd-run --unit {} sleep 10000", unit_name(1))).await;
     let _: Value = host.call(restart()).await.unwrap();
-    let second = until("the task runs under its second name", || async {
+    let second = until("the task runs under its fallback name", || async {
         let units = host.task_units().await;
         let second = units.iter().find(|unit| unit.starts_with("web.g.t_") && unit.ends_with(".1.service"));
         second.cloned().ok_or(units)

@@ -22,7 +22,7 @@ async fn upgrade(lab: Lab) {
     let cluster = LabCluster::form(lab, 3, 3, |_| ()).await;
     cluster.run_service("web", 10).await;
     let writer = Writer::start(&cluster);
-    assert_undisturbed(&cluster, &writer, "the beginning").await;
+    assert_undisturbed(&cluster, &writer, "start-up").await;
     until("the current release returns 404 for the path", || async {
         match cluster.servers[0].get(REHEARSAL_PATH).await {
             Err(error) if error.contains("404") => Ok(()),
@@ -34,15 +34,13 @@ async fn upgrade(lab: Lab) {
     for (index, server) in cluster.servers.iter().enumerate() {
         restart_as_next_release(server).await;
         cluster.wait_for_voters(3).await;
-        let old: Vec<String> =
-            cluster.servers[index + 1..].iter().map(|old| format!("{}.global", old.name())).collect();
-        if !old.is_empty() {
+        let outdated_names: Vec<String> = cluster.servers[index + 1..].iter().map(|host| format!("{}.global", host.name())).collect(); if !outdated_names.is_empty() {
             let refused = until("the new command is rejected, naming the servers to upgrade", || async {
-                // This must hold after each leader change, also to a server of the old release.
+                // Repeated on each attempt, since leadership may have moved, even to a server of the old release.
                 make_leader(&cluster, &cluster.servers[0]).await;
                 match submit_note(&cluster.servers[0], "too early").await {
                     Err(refused)
-                        if old.iter().all(|old| refused.contains(&format!("{old} supports command sets up to 2"))) =>
+                        if outdated_names.iter().all(|name| refused.contains(&format!("{name} supports command sets up to 2"))) =>
                     {
                         Ok(refused)
                     }

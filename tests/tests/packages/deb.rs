@@ -92,8 +92,8 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     let package = build_package("deb", "0.9.0", directory.path());
     lint(&package);
     let root = directory.path().join("root");
-    for needed in ["var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/alternatives", "etc/alternatives"] {
-        fs::create_dir_all(root.join(needed)).unwrap();
+    for dpkg_dir in ["var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/alternatives", "etc/alternatives"] {
+        fs::create_dir_all(root.join(dpkg_dir)).unwrap();
     }
     fs::write(root.join("var/lib/dpkg/status"), "").unwrap();
 
@@ -115,8 +115,8 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
         assert!(root.join(file).is_file(), "{file} is missing");
     }
     let status = dpkg(&root, &["-s", "nomadd"]);
-    let needed = status.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
-    for name in needed.split([',', '|']).filter_map(|dependency| dependency.split_whitespace().next()) {
+    let dependencies = status.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
+    for name in dependencies.split([',', '|']).filter_map(|dependency| dependency.split_whitespace().next()) {
         assert!(
             ["libc6", "libgcc-s1", "ca-certificates"].contains(&name) || name.starts_with("systemd"),
             "unexpected dependency {name}"

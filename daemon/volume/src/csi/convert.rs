@@ -61,7 +61,7 @@ pub(super) fn create_request(volume: &CSIVolume) -> Result<wire::CreateVolumeReq
     let source = |id: &String| (!id.is_empty()).then(|| wire::SourceId { id: id.clone() });
     let content = wire::ContentSource { snapshot: source(&volume.snapshot_id), volume: source(&volume.clone_id) };
     let topologies =
-        |list: &[CSITopology]| list.iter().map(|value| wire::Topology { segments: value.segments.clone() }).collect();
+        |list: &[CSITopology]| list.iter().map(|topology| wire::Topology { segments: topology.segments.clone() }).collect();
     let requirements = (volume.requested_topologies.as_ref()).map(|value| wire::TopologyRequirement {
         requisite: topologies(&value.required),
         preferred: topologies(&value.preferred),

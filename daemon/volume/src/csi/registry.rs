@@ -33,11 +33,11 @@ impl std::fmt::Display for PluginRole {
 /// A running instance of a plugin.
 #[derive(Clone, Debug)]
 pub struct Plugin {
-    /// Its socket.
+    /// The client for its socket.
     pub client: CsiClient,
     /// Its last fingerprint.
     pub info: CSIInfo,
-    /// Its directory for staging and publishing, as it sees it.
+    /// Its directory for staging and publishing, as a path inside the plugin's task.
     pub base_dir: PathBuf,
     /// Orders the instances of one plugin, which briefly overlap during an update. Calls go to the highest generation.
     pub generation: u64,
